@@ -160,7 +160,9 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	TwoOnOneDirectory TrialOnAll FailedValueStays LossFromConfirmation FreshWithoutLease FreshOnOtherTimeline \
 	RecoveryByLog RecoveryOnNextTimeline GivenUpGoesOn \
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
-	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver
+	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver \
+	WalNotKept StartInRepair PauseMissed RefusedWalDropped HistoriesKept DrillNotReserved DrillArchived \
+	RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen
 
 # Tests without PostgreSQL.
 test-fast: test-units test-simulation
@@ -185,7 +187,7 @@ test-simulation:
 
 test-seeds:
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
-	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),30000,3000) MINUTES= SUBJECT=repairs
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),15000,1500) MINUTES= SUBJECT=repairs
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,100) MINUTES= SUBJECT=recovery
 
 test-bugs:

@@ -217,6 +217,30 @@ bugs! {
     LeaderAlwaysTrusted = "a repaired server is rewound to a site leader that is not repaired yet",
     /// The rewind may never work.
     RewindForEver = "no copy follows a rewind that always fails",
+    /// A copy of everything follows.
+    WalNotKept = "a checkpoint of a former primary removes the WAL for its rewind",
+    /// A user may request the start at any time.
+    StartInRepair = "a server is started although its repair is incomplete",
+    /// The server was down when the pause began.
+    PauseMissed = "ramd starts a server during a pause that the other members know",
+    /// The archive has a gap.
+    RefusedWalDropped = "ramd removes a segment that the archive has refused",
+    /// The standby cannot follow the next timeline of the other site.
+    HistoriesKept = "a standby site keeps the history files of timelines that it has given up",
+    /// The other site may take their numbers.
+    DrillNotReserved = "a drill begins before the other site has reserved its timelines",
+    /// A restore would follow it.
+    DrillArchived = "ramd archives the WAL of a drill",
+    /// The record does not show that the step has succeeded.
+    RestartRepeated = "a rolling restart restarts a server again after its ramd was killed",
+    /// Two standbys are down at once.
+    ReturnNotAwaited = "a rolling restart goes on before the last server streams",
+    /// A standby takes over.
+    RestartWithoutPause = "a primary is restarted in place while automatic failover is on",
+    /// The user relies on it.
+    ForeignPauseEnded = "a rolling restart ends the pause of a user",
+    /// No other restart can begin.
+    RestartNotOverseen = "a rolling restart waits for ever for a node that is lost",
 }
 
 #[cfg(feature = "deliberate-bugs")]

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod config;
 pub mod config_files;
 pub mod conninfo;
+pub mod drill;
 pub mod http;
 pub mod label_file;
 pub mod lsn;

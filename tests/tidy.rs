@@ -2,7 +2,7 @@
 
 mod sources;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -62,6 +62,31 @@ fn decisions_and_reports_are_pure() {
     // Raft counts ticks. The other parts may contain durations, but no clocks.
     found.extend(places(&["std::time"], |source| source.is_below(&["src/raft/"])));
     assert_none("a pure module uses I/O, threads, clocks or chance", found);
+}
+
+/// A file may use the modules that contain it, whose job is to put their parts together.
+#[test]
+fn no_files_of_ramd_import_each_other_in_a_circle() {
+    let files = sources("src/bin/ramd");
+    let modules = BTreeSet::from_iter(files.iter().map(Source::module));
+    let is_in = |path: &str, module: &str| format!("{path}::").starts_with(&format!("{module}::"));
+    let uses = |file: &Source| {
+        let (own, paths) = (file.module(), file.imports(&file.product_code()));
+        let paths = paths.into_iter().map(|(_, path)| match path.starts_with("crate::") {
+            true => path,
+            false => format!("{own}::{}", path.trim_start_matches("self::")),
+        });
+        let used = paths.filter_map(|path| modules.iter().rfind(|it| is_in(&path, it)));
+        (own.clone(), Vec::from_iter(used.filter(|it| !is_in(&own, it))))
+    };
+    let mut left = BTreeMap::from_iter(files.iter().map(uses));
+    assert!(left.values().flatten().count() > files.len(), "the imports are found");
+    while let Some((free, _)) =
+        left.iter().find(|(_, used)| !used.iter().any(|it| left.contains_key(*it)))
+    {
+        left.remove(&free.clone());
+    }
+    assert_none("these files are in a circle, or use one", left.into_keys().collect());
 }
 
 #[test]

@@ -15,6 +15,9 @@ pub const GENERATION_FILE: &str = "pgraft.generation";
 /// [`Site::end`] of a site that has written no WAL, or whose own WAL a user has given up.
 pub const NO_WAL: Switch = Switch { timeline: 0, ends: 0 };
 
+/// The number of timelines that both sites reserve for a drill.
+pub const DRILL_TIMELINES: u32 = 10;
+
 numbered! {
     /// Whether a cluster may accept writes.
     #[derive(Default)]
@@ -28,6 +31,8 @@ numbered! {
         Standby = 2 "standby",
         /// It fetches the last WAL of the other site, which must not be promoted meanwhile.
         Promoting = 3 "promoting",
+        /// It accepts writes for a test, and gives them up afterwards. The other site goes on.
+        Drill = 4 "drill",
     }
 }
 
@@ -54,7 +59,7 @@ pub struct Site {
 impl Site {
     /// Whether no server of this cluster may accept writes.
     pub fn follows(&self) -> bool {
-        self.role != SiteRole::Primary
+        !matches!(self.role, SiteRole::Primary | SiteRole::Drill)
     }
 
     /// The servers of the other site, separated by commas.
@@ -64,7 +69,11 @@ impl Site {
 
     /// The next state, with this role.
     pub fn with_role(&self, role: SiteRole) -> Site {
-        let end = self.end.filter(|_| role != SiteRole::Primary);
+        let end = match (self.role, role) {
+            (_, SiteRole::Primary | SiteRole::Drill) => None,
+            (SiteRole::Drill, _) => Some(NO_WAL),
+            _ => self.end,
+        };
         Site { role, end, serial: self.serial.wrapping_add(1), ..self.clone() }
     }
 
@@ -73,9 +82,10 @@ impl Site {
         use SiteRole::*;
         let is_step = match (self.role, next.role) {
             (Promoting, Primary) => names_primary && next.generation > self.generation,
-            (Primary, Demoting) | (Demoting | Promoting, Standby) | (Standby, Promoting) => {
-                !names_primary
-            }
+            (Promoting, Drill) => names_primary,
+            (Primary | Drill, Demoting)
+            | (Demoting | Promoting, Standby)
+            | (Standby, Promoting) => !names_primary,
             (role, next) => role == next && !names_primary,
         };
         is_step && next.serial == self.serial.wrapping_add(1) && next.generation >= self.generation

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::sessions::{RequestState, Sessions};
-use super::site::{SITE_SLOT, SiteRole};
+use super::site::{DRILL_TIMELINES, SITE_SLOT, SiteRole};
 use super::{
     Amendment, Change, History, Member, Members, Move, RequestId, RoleChange, Rule, SettingChanges,
     SharedSettings, Site, Source, Store, Switch, Trial, Uuid, Version, WalPosition,
@@ -409,6 +409,12 @@ impl ClusterState {
         self.timelines.last_key_value().map_or(0, |(number, _)| *number)
     }
 
+    /// The first and the last timeline that belong to the present drill.
+    pub fn drill_timelines(&self) -> Option<(u32, u32)> {
+        let first = *self.timelines.keys().next().filter(|_| self.site.role == SiteRole::Drill)?;
+        Some((first, self.last_timeline().max(first.saturating_add(DRILL_TIMELINES - 1))))
+    }
+
     /// The last timeline whose promotion was completed, if the primary continues an earlier one.
     pub fn abandoned_timeline(&self) -> Option<u32> {
         let (last, _) = self.timelines.iter().rfind(|(_, it)| it.fork.is_some())?;
@@ -500,11 +506,15 @@ impl ClusterState {
     }
 
     fn set_site(&mut self, site: Site, primary: Option<Primary>) -> Applied {
-        if self.version < Version::V1_2
+        let version = if site.role == SiteRole::Drill { Version::V1_4 } else { Version::V1_2 };
+        if self.version < version
             || !self.site.allows(&site, primary.is_some())
             || primary.is_some_and(|primary| !self.may_name(primary))
         {
             return Applied::Nothing;
+        }
+        if let Some((_, last)) = self.drill_timelines().filter(|_| site.follows()) {
+            self.timelines.insert(last, Timeline::RESERVED);
         }
         let before = std::mem::replace(&mut self.site, site);
         if self.site.follows() {

@@ -16,6 +16,11 @@ pub const VALUE_BYTES_MAX: usize = 8192;
 /// Without it, millions of tiny items would not reach the size limit.
 pub const ITEM_BYTES: u64 = 64;
 
+/// The key of ramd's record of an operation across machines, such as a rolling restart. SQL neither
+/// shows nor changes it, and the limits of the store do not apply to it. It is in the store
+/// because the restart of an upgrade runs before the cluster version allows new commands.
+pub const OPERATION_KEY: &str = "\u{1}pgraft operation";
+
 /// A change of the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
@@ -47,6 +52,8 @@ pub enum Change {
 pub enum LimitError {
     /// The key is empty.
     KeyEmpty,
+    /// The key is [`OPERATION_KEY`].
+    KeyReserved,
     /// The key is longer than the limit.
     KeyTooLong {
         /// Its length in bytes.
@@ -67,6 +74,7 @@ impl fmt::Display for LimitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LimitError::KeyEmpty => f.write_str("the key is empty"),
+            LimitError::KeyReserved => f.write_str("the key is reserved for pgraft"),
             LimitError::KeyTooLong { bytes, max } => {
                 write!(f, "the key has {bytes} bytes, at most {max} are allowed")
             }

@@ -30,6 +30,7 @@ pub(super) fn busy(most: usize) -> Failure {
 pub fn beyond_limit(error: &LimitError) -> Failure {
     let hint = match error {
         LimitError::KeyEmpty => "A key has at least one character.",
+        LimitError::KeyReserved => "Choose another key.",
         LimitError::KeyTooLong { .. } => "See kv_max_key_bytes in pgraft.conf of the leader.",
         LimitError::ValueTooLong { .. } => {
             "See kv_max_value_bytes in pgraft.conf of the leader; store larger values in tables."

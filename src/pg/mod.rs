@@ -74,6 +74,7 @@ pub fn init() {
     // Servers that pg_upgrade starts must not connect to the cluster. In these and in single-user
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
+        postmaster::failure::prepare();
         internals::archive_gate::install();
         postmaster::certificate::provide();
         postmaster::reload_errors::install();

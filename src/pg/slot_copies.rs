@@ -65,10 +65,22 @@ pub(super) fn mark(name: &str, scope: Scope) -> Result<(), StorageError> {
 
 /// Lets the copy of a physical slot keep the WAL from `lsn` on, if this standby still has it.
 pub(super) fn move_back(name: &str, lsn: u64) {
+    if has_wal(lsn) {
+        lower(name, lsn);
+    }
+}
+
+/// Lets a new physical slot keep the WAL from the last complete checkpoint on, with which a rewound
+/// server begins its replay. PostgreSQL begins the slot at a checkpoint that is in progress.
+pub(super) fn begin_at_checkpoint(name: &str) {
+    facts::control_file().inspect(|control| lower(name, control.checkPointCopy.redo));
+}
+
+fn lower(name: &str, lsn: u64) {
     let is_later = |slot: &ReplicationSlotPersistentData| {
         slot.database == pg_sys::InvalidOid && slot.restart_lsn > lsn
     };
-    if has_wal(lsn) && change(name, is_later, |slot| slot.data.restart_lsn = lsn) {
+    if change(name, is_later, |slot| slot.data.restart_lsn = lsn) {
         // SAFETY: takes and releases locks in shared memory.
         unsafe { pg_sys::ReplicationSlotsComputeRequiredLSN() };
     }

@@ -93,7 +93,9 @@ fn demote(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
                 .then_some(Action::TransferLeadership(node));
         }
     };
-    Some(set(Site { end, ..now.cluster.site.with_role(SiteRole::Standby) }))
+    // The WAL of a drill is given up already.
+    let next = now.cluster.site.with_role(SiteRole::Standby);
+    Some(set(Site { end: next.end.or(end), ..next }))
 }
 
 fn set(site: Site) -> Action {

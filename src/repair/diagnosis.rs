@@ -42,7 +42,11 @@ pub enum Diagnosis {
 
 /// Examines a standby that receives no WAL.
 pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
-    let (mut facts, primary) = (facts.clone(), facts.primary.clone()?);
+    examine_standby(&mut facts.clone(), recovery)
+}
+
+pub(super) fn examine_standby(facts: &mut Facts, recovery: &Recovery) -> Next<Diagnosis> {
+    let primary = facts.primary.clone()?;
     let healthy = |reason| Ok(Diagnosis::Healthy(reason));
     let has_other_wal =
         |goal| Ok(Diagnosis::Needs(goal, format!("it has WAL that {primary} does not have")));
@@ -70,9 +74,7 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         }
         // An incomplete record begins before the end of the replayed WAL.
         Lsn(own.lsn).max(recovery.segment.unwrap_or_default())
-    } else if recovery.is_ready
-        && (recovery.cannot_follow || has_passed_fork(&mut facts, recovery)?)
-    {
+    } else if recovery.is_ready && (recovery.cannot_follow || has_passed_fork(facts, recovery)?) {
         return has_other_wal(Goal::Standby);
     } else {
         let Some(segment) = recovery.segment else {
@@ -114,10 +116,14 @@ fn has_passed_fork(facts: &mut Facts, recovery: &Recovery) -> Next<bool> {
 /// After a failed start: why no start can make a standby of this data directory, if that is so.
 /// Without a primary there is no repair, so further starts are the only hope.
 pub fn of_failed_start(facts: &Facts, progress: &Progress) -> Next<Option<String>> {
+    examine_start(&mut facts.clone(), progress)
+}
+
+pub(super) fn examine_start(facts: &mut Facts, progress: &Progress) -> Next<Option<String>> {
     if let Some(method) = progress.unproven_methods.last() {
         return Ok(Some(format!("its copy by {method} does not work")));
     }
-    let (mut facts, primary) = (facts.clone(), facts.primary.clone()?);
+    let primary = facts.primary.clone()?;
     let own = match facts.control()? {
         Err(_) if facts.ask(Question::LacksControl)?? => {
             return Ok(Some("its control file is damaged".to_owned()));

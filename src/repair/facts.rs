@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use super::{Answers, Known, Next, Question, Step, refuse};
+use super::diagnosis::Recovery;
+use super::start::{Ending, Histories, Setup};
+use super::{Answers, Fault, Known, Next, Question, Request, Search, Shutdown, Step, refuse};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Address, Switch, WalPosition};
 use crate::lsn::Lsn;
@@ -11,7 +13,7 @@ use crate::lsn::Lsn;
 /// The facts of one attempt. A new attempt begins without answers.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// The server to follow, as it was at the beginning.
+    /// The server to follow, as the last search has found it.
     pub primary: Known<Primary>,
     /// Whether steps have succeeded.
     pub outcomes: Answers<()>,
@@ -25,22 +27,78 @@ pub struct Facts {
     pub standbys: Answers<Option<u32>>,
     /// For [`Question::MissingRecord`].
     pub records: Answers<Option<Lsn>>,
+    /// What a step has done, for the user.
+    pub texts: Answers<String>,
+    /// For [`Step::FindPrimary`].
+    pub primaries: Answers<Primary>,
+    /// For [`super::turn::Step::Now`].
+    pub times: Answers<u64>,
+    /// For [`super::turn::Step::Prepare`].
+    pub requests: Answers<(Request, Progress)>,
+    /// For [`super::turn::Step::Recovery`].
+    pub recoveries: Answers<Recovery>,
+    /// For [`super::start::Step::Setup`].
+    pub setups: Answers<Setup>,
+    /// For [`super::start::Step::Histories`].
+    pub histories: Answers<Histories>,
+    /// For [`super::start::Step::Ending`].
+    pub endings: Answers<Option<Ending>>,
+}
+
+impl Default for Facts {
+    fn default() -> Facts {
+        Facts::new(Err(Fault::from(("the primary is unknown", ""))))
+    }
 }
 
 impl Facts {
     /// The facts before the first step.
     pub fn new(primary: Known<Primary>) -> Facts {
         let (outcomes, truths, controls, timelines, standbys, records) = Default::default();
-        Facts { primary, outcomes, truths, controls, timelines, standbys, records }
+        let (texts, primaries, times, requests, recoveries) = Default::default();
+        let (setups, histories, endings) = Default::default();
+        Facts {
+            primary,
+            outcomes,
+            truths,
+            controls,
+            timelines,
+            standbys,
+            records,
+            texts,
+            primaries,
+            times,
+            requests,
+            recoveries,
+            setups,
+            histories,
+            endings,
+        }
+    }
+
+    /// Returns whether there is a primary. Later steps refer to that one.
+    pub(super) fn find_primary(&mut self, search: Search) -> Next<bool> {
+        self.primary = self.primaries.to(Step::FindPrimary(search))?;
+        Ok(self.primary.is_ok())
+    }
+
+    /// Returns how the server has ended.
+    pub(super) fn stop(&mut self, shutdown: Shutdown) -> Next<String> {
+        Ok(self.texts.to(Step::Stop(shutdown))??)
+    }
+
+    /// A question that counts as answered with no if the answer is unknown.
+    pub(super) fn holds(&mut self, question: impl Into<Step>) -> Next<bool> {
+        Ok(self.truths.to(question.into())?.unwrap_or(false))
     }
 
     /// A step whose failure the decision handles.
-    pub(super) fn attempt(&mut self, step: Step) -> Next<Known<()>> {
-        self.outcomes.to(step)
+    pub(super) fn attempt(&mut self, step: impl Into<Step>) -> Next<Known<()>> {
+        self.outcomes.to(step.into())
     }
 
     /// A step that must succeed.
-    pub(super) fn run(&mut self, step: Step) -> Next<()> {
+    pub(super) fn run(&mut self, step: impl Into<Step>) -> Next<()> {
         Ok(self.attempt(step)??)
     }
 

@@ -1,33 +1,38 @@
 //! What ramd does with its server and its site, step by step. Like [`crate::primary`], this uses
 //! neither files nor clocks nor connections.
 //!
+//! - [`turn`]: one turn of the loop that changes the server; it uses the next four
 //! - [`policy`]: whether to start, stop, check or repair the server
+//! - [`start`]: a start, and its prediction
 //! - [`diagnosis`]: whether a server that does not work needs a repair
 //! - [`next`]: the repair, by a rewind or a copy
+//! - [`archive`]: the WAL that a former primary has not archived
+//! - [`rolling`]: the part of one node in a restart of several servers
 //! - [`recovery`]: which survivor goes on after the loss of a majority
-//! - [`site`]: the changes between the roles of two sites
+//! - [`site`]: the changes between the roles of two sites, and their upkeep
 //!
 //! A decision is written as a sequence of steps, and does none of them. It takes the answer to each
 //! step from its facts, in order. At the first step that has no answer yet, it returns that step.
 //! The caller executes the step, adds the answer, and calls the decision again ([`run`]). So a
 //! question is asked only where it is needed, and again wherever the decision repeats it.
 
+pub mod archive;
 pub mod diagnosis;
 mod facts;
 pub mod policy;
 pub mod recovery;
 mod rejoin;
+pub mod rolling;
 pub mod site;
+pub mod start;
 mod step;
+pub mod turn;
 
 use std::collections::VecDeque;
 
 pub use facts::{Control, Facts, Primary, Progress, Stage, has_diverged, trusts_leader};
-pub use rejoin::{
-    Goal, INNER_LINK, LACKS_CHECKSUMS, Outcome, Request, SHARED_LOCATION, UNLOGGED_CHANGES,
-    check_backup, demote, next,
-};
-pub use step::{CopyMethod, Method, Question, Shutdown, Step};
+pub use rejoin::{Goal, Outcome, Request, check_backup, next};
+pub use step::{CopyMethod, Method, Question, Search, Shutdown, Step};
 
 /// Why a step has failed, a fact is unknown, or a change is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,22 +41,52 @@ pub struct Fault {
     pub message: String,
     /// What the user can do; may be empty.
     pub hint: String,
-    /// The commits that the step would have removed, if that is why it has failed.
-    pub keeps: Option<Kept>,
+    /// What a decision may conclude from it.
+    pub cause: Cause,
 }
 
-/// Commits that only a user may give up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
-    /// Their WAL could not be saved.
+/// The kinds of faults that decisions tell apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cause {
+    /// None of the others.
+    #[default]
+    Other,
+    /// The step would remove commits whose WAL could not be saved. Only a user may give them up.
     Unsaved,
-    /// They are from after the promotion of the other site.
+    /// The same for commits from after the promotion of the other site.
     AfterPromotion,
+    /// No further attempt of the rewind can succeed.
+    Lasting,
+    /// A former primary has written WAL after the fork just before it was stopped.
+    LateWal,
+    /// The data directory is empty.
+    NoData,
+    /// `pg_wal` is empty.
+    NoWalDisk,
+    /// The server has ended during its start.
+    FailedStart,
+    /// The same, because of data that only a copy can replace.
+    LostData,
+    /// The server runs again, but not with its new settings.
+    SettingsTakenBack,
+    /// The step needs a running server.
+    ServerDown,
+    /// The step may succeed in a moment.
+    Busy,
+    /// ramd is about to exit.
+    Exiting,
+}
+
+impl Fault {
+    /// A fault without a hint.
+    pub fn of(cause: Cause, message: impl Into<String>) -> Fault {
+        Fault { message: message.into(), hint: String::new(), cause }
+    }
 }
 
 impl<S: Into<String>> From<(S, &str)> for Fault {
     fn from((message, hint): (S, &str)) -> Fault {
-        Fault { message: message.into(), hint: hint.to_owned(), keeps: None }
+        Fault { hint: hint.to_owned(), ..Fault::of(Cause::Other, message) }
     }
 }
 

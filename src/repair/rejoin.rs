@@ -2,30 +2,14 @@
 //! replaces the data directory when it is complete (docs/decisions/repair.md).
 
 use super::facts::departure;
-use super::{Control, CopyMethod, Facts, Fault, Kept, Method, Next, Primary, Progress, Question};
+use super::{Cause, Control, CopyMethod, Facts, Fault, Method, Next, Primary, Progress, Question};
 use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Switch, WalPosition};
 use crate::lsn::Lsn;
-use crate::server::COPIED_DATABASE;
 
 /// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
 const REWINDS_MAX: u32 = 5;
-
-/// Why the pages of a server must not get the control file of its source.
-pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its source has";
-
-/// Begins the refusal to rewind a server that lacks a tablespace, and has other files in its place.
-pub const SHARED_LOCATION: &str = "pg_rewind might overwrite files in the new tablespace location";
-
-/// Begins the refusal to rewind a server whose data directory has two paths to the same files.
-pub const INNER_LINK: &str = "pg_rewind fails on a link that leads into the data directory";
-
-/// Begins the refusal to rewind a server whose pages may have changes that no WAL names.
-pub const UNLOGGED_CHANGES: &str = "pg_rewind might not undo all changes";
-
-/// Why a former primary is rewound, although it had no WAL after the fork while it ran.
-const LATE_WAL: &str = "the server has written WAL just before it was stopped";
 
 /// What a repair is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,15 +68,17 @@ pub enum Outcome {
 
 /// The next step of an attempt that has begun with this progress.
 pub fn next(request: &Request, facts: &Facts, progress: &Progress) -> Next<Outcome> {
-    Repair { request, facts: facts.clone(), progress: progress.clone() }.choose()
+    attempt(request, &mut facts.clone(), progress, &mut 0)
 }
 
-/// The next step that makes the primary of a demoted site a stopped standby. The shutdown sends all
-/// WAL to the standbys, so that none needs a rewind.
-pub fn demote(facts: &Facts) -> Next<()> {
-    let mut facts = facts.clone();
-    let steps = [Step::Stop(Shutdown::Prompt), Step::KeepUnarchived, Step::ConfigureAlone];
-    steps.into_iter().try_for_each(|step| facts.run(step))
+/// The same within another decision. It adds the failures of `pg_rewind` that count to `failures`.
+pub(super) fn attempt(
+    request: &Request,
+    facts: &mut Facts,
+    progress: &Progress,
+    failures: &mut u32,
+) -> Next<Outcome> {
+    Repair { request, facts, progress: progress.clone(), failures }.choose()
 }
 
 /// Why a restored backup cannot become a standby of the primary with this timeline.
@@ -110,33 +96,11 @@ pub fn check_backup(
     }
 }
 
-/// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
-/// a name in another encoding, missing or too short WAL, a moved database, or pages without
-/// checksums or with unlogged changes.
-fn is_lasting(fault: &Fault) -> bool {
-    let causes = [
-        "No such device or address",
-        "regular file",
-        "of different type",
-        "Permission denied",
-        "invalid record length",
-        "invalid byte sequence",
-    ];
-    let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
-    // If `restore_command` is set, the error is "could not restore file". That is worth another
-    // attempt, because the archive may be unavailable only for a moment.
-    let lacks_wal = error.contains("could not open file") && error.contains("previous WAL record");
-    lacks_wal
-        || causes.iter().any(|cause| error.contains(cause))
-        || [COPIED_DATABASE, INNER_LINK, LACKS_CHECKSUMS, SHARED_LOCATION, UNLOGGED_CHANGES]
-            .iter()
-            .any(|cause| fault.message.starts_with(cause))
-}
-
 struct Repair<'a> {
     request: &'a Request,
-    facts: Facts,
+    facts: &'a mut Facts,
     progress: Progress,
+    failures: &'a mut u32,
 }
 
 impl Repair<'_> {
@@ -178,7 +142,7 @@ impl Repair<'_> {
         let is_beyond_rewind = request.is_beyond_rewind && stage == Stage::None;
         if is_beyond_rewind {
             // The server may refuse logins, after which clients do not try the next host.
-            self.facts.run(Step::Stop(Shutdown::Immediate))?;
+            self.facts.stop(Shutdown::Immediate)?;
         }
         let is_unusable = is_damaged || is_beyond_rewind || (request.cannot_start && was_repaired);
         let may_rewind =
@@ -186,7 +150,7 @@ impl Repair<'_> {
         let fork = if stage == Stage::None && may_rewind { self.fork_at_end()? } else { None };
         if fork.is_some() || (stage == Stage::None && request.goal == Goal::Restart) {
             match caught(self.by(Method::Demote, |this| this.demote(fork)))? {
-                Err(fault) if fault.message == LATE_WAL => {}
+                Err(fault) if fault.cause == Cause::LateWal => {}
                 outcome => return Ok(outcome?),
             }
         }
@@ -198,11 +162,10 @@ impl Repair<'_> {
             return self.by(Method::Rewind, |this| this.configure().map(|()| false));
         }
         if may_rewind || (stage == Stage::Rewinding && !is_damaged) {
-            let mut is_hopeless = false;
-            match caught(self.by(Method::Rewind, |this| this.rewind(&mut is_hopeless)))? {
+            match caught(self.by(Method::Rewind, Repair::rewind))? {
                 // A copy would remove them as well.
-                Err(fault) if fault.keeps == Some(Kept::Unsaved) => return Err(fault.into()),
-                Err(fault) if self.copies_instead(is_hopeless || is_lasting(&fault))? => {}
+                Err(fault) if fault.cause == Cause::Unsaved => return Err(fault.into()),
+                Err(fault) if self.copies_instead(fault.cause == Cause::Lasting)? => {}
                 outcome => return Ok(outcome?),
             }
         }
@@ -237,8 +200,7 @@ impl Repair<'_> {
                  with `pgraftctl site demote --force`, or those of the other site with `pgraftctl \
                  site promote --force`"
             );
-            let keeps = Some(Kept::AfterPromotion);
-            return Err(Fault { message, hint: String::new(), keeps }.into());
+            return Err(Fault::of(Cause::AfterPromotion, message).into());
         }
         Ok(is_damaged)
     }
@@ -326,11 +288,12 @@ impl Repair<'_> {
     /// own at the `fork`: if that is as long as the first one of the new timeline, the replay would
     /// go on there without a change of the timeline, which no rewind can undo.
     fn demote(&mut self, fork: Option<Switch>) -> Next<bool> {
-        self.facts.run(Step::Stop(Shutdown::Immediate))?;
+        self.facts.stop(Shutdown::Immediate)?;
         if let Some(Switch { timeline, ends }) = fork
             && self.facts.ask(Question::MayHaveRecord(timeline, Lsn(ends)))??
         {
-            return refuse(LATE_WAL, "");
+            let message = "the server has written WAL just before it was stopped";
+            return Err(Fault::of(Cause::LateWal, message).into());
         }
         self.facts.run(Step::KeepUnarchived)?;
         self.facts.run(Step::Configure).map(|()| true)
@@ -338,33 +301,31 @@ impl Repair<'_> {
 
     // ---- pg_rewind ----
 
-    /// `is_hopeless` tells the caller that no further attempt can succeed.
-    fn rewind(&mut self, is_hopeless: &mut bool) -> Next<bool> {
+    fn rewind(&mut self) -> Next<bool> {
         let (is_first, mut loses_nothing) = (self.progress.stage == Stage::None, false);
         let primary = self.facts.primary.clone()?;
         // Before the server is stopped, so that it answers queries while a copy is made.
         if is_first && let Some(fork) = self.removed_fork()? {
-            *is_hopeless = true;
             let node = primary.id;
-            return refuse(
-                format!("node {node} has removed the WAL from {fork} on, where the timelines fork"),
-                "",
-            );
+            let why =
+                format!("node {node} has removed the WAL from {fork} on, where the timelines fork");
+            return Err(Fault::of(Cause::Lasting, why).into());
         }
         // This server may have been promoted with its site meanwhile, and a stop would depose it.
         if is_first && primary.is_standby {
             self.confirm_primary()?;
         }
-        self.facts.run(Step::Stop(Shutdown::Prompt))?;
+        if is_first && !bugs::on(Bug::WalNotKept) {
+            // Without that WAL, a copy follows.
+            let _ = self.facts.attempt(Step::KeepWal)?;
+        }
+        self.facts.stop(Shutdown::Prompt)?;
         if is_first {
             loses_nothing = self.prepare_rewind()?;
             self.facts.run(Step::Rewind { recovers: true })?;
         } else if !self.resume_rewind()? && !bugs::on(Bug::RewindFromAnySource) {
-            *is_hopeless = true;
-            return refuse(
-                format!("the interrupted rewind cannot be completed from {primary}"),
-                "",
-            );
+            let why = format!("the interrupted rewind cannot be completed from {primary}");
+            return Err(Fault::of(Cause::Lasting, why).into());
         }
         self.record(|it| (it.stage, it.undoes) = (Stage::Configuring, None))?;
         self.configure().map(|()| loses_nothing)
@@ -463,9 +424,7 @@ impl Repair<'_> {
         }
         let is_hopeless = is_hopeless || self.facts.missing_record()?.is_some();
         let counts = self.facts.attempt(Step::Ask(Question::IsStillPrimary))?.is_ok();
-        if counts {
-            self.facts.run(Step::CountFailure)?;
-        }
+        *self.failures += u32::from(counts);
         Ok(is_hopeless || self.request.failed_rewinds + u32::from(counts) >= REWINDS_MAX)
     }
 
@@ -483,7 +442,7 @@ impl Repair<'_> {
 
     fn copy(&mut self) -> Next<bool> {
         let (is_whole, mut loses_nothing) = (self.progress.stage == Stage::None, false);
-        self.facts.run(Step::Ask(Question::CanRename))?;
+        self.facts.run(Step::Ask(Question::CanReplace))?;
         if is_whole {
             // If these files remained, they would look like those of an interrupted rewind.
             self.facts.run(Step::DiscardOwnFiles)?;
@@ -493,7 +452,7 @@ impl Repair<'_> {
         // This server may have become the primary during the copy.
         self.confirm_primary()?;
         if is_whole {
-            self.facts.run(Step::Stop(Shutdown::Prompt))?;
+            self.facts.stop(Shutdown::Prompt)?;
             loses_nothing = self.save_wal()?;
             self.confirm_primary()?;
         }
@@ -555,24 +514,5 @@ impl Repair<'_> {
             self.record(|progress| progress.copying_by = None)?;
         }
         Ok(outcome?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rewind_is_repeated_only_if_its_error_may_pass() {
-        for (error, expected) in [
-            ("could not open file \"pg_wal/000000010000000000000001\": No such file", true),
-            ("could not restore file \"000000010000000000000001\" from archive", false),
-            ("file \"notes\" is of different type in source and target", true),
-        ] {
-            let message = format!(
-                "pg_rewind: error: {error}; pg_rewind: error: could not find previous WAL record"
-            );
-            assert_eq!(is_lasting(&(message, "").into()), expected, "{error}");
-        }
     }
 }

@@ -1,14 +1,20 @@
-//! The steps and questions of a repair. ramd may be killed between any two of them, and within one.
+//! The steps and questions of the loop. ramd may be killed between any two of them, and within one.
 
 use std::fmt;
 use std::path::PathBuf;
 
-use super::{Known, Progress};
+use super::{Known, Progress, start, turn};
 use crate::lsn::Lsn;
 
 /// Each step is answered in [`super::Facts::outcomes`], unless it says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// A step of the loop itself.
+    Turn(turn::Step),
+    /// A step of a start. All others belong to a repair, or to several decisions.
+    Start(start::Step),
+    /// Search for the server to follow, in `primaries`.
+    FindPrimary(Search),
     /// Find out a fact, and change nothing.
     Ask(Question),
     /// Write this to the state file.
@@ -23,14 +29,16 @@ pub enum Step {
     DropLostSlot,
     /// Make the primary write its new timeline to its control file, on which `pg_rewind` relies.
     Checkpoint,
-    /// Stop the server.
+    /// Keep the next checkpoint of a former primary from removing the WAL that a rewind reads.
+    KeepWal,
+    /// Stop the server, in `texts`.
     Stop(Shutdown),
     /// Turn `restore_command` on if pgraft has turned it off.
     EnableRestore,
     /// Keep the WAL that the server has not archived yet, for ramd to archive.
     KeepUnarchived,
     /// Save the WAL of transactions that only this server has. Truth: there are none. The error
-    /// has [`super::Kept::Unsaved`] if another attempt would fail, too.
+    /// has [`super::Cause::Unsaved`] if another attempt would fail, too.
     SaveWal,
     /// Save the node's own files outside the data directory.
     KeepOwnFiles,
@@ -66,8 +74,35 @@ pub enum Step {
     DiscardCopy,
     /// Stop the server, replace the data directory by the copy, and record that the repair is over.
     Swap,
-    /// Count a failure of `pg_rewind` for later attempts.
-    CountFailure,
+}
+
+impl From<turn::Step> for Step {
+    fn from(step: turn::Step) -> Step {
+        Step::Turn(step)
+    }
+}
+
+impl From<start::Step> for Step {
+    fn from(step: start::Step) -> Step {
+        Step::Start(step)
+    }
+}
+
+impl From<Question> for Step {
+    fn from(question: Question) -> Step {
+        Step::Ask(question)
+    }
+}
+
+/// How ramd searches for the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Search {
+    /// Among the known members, beginning with the one that the running server names.
+    Named,
+    /// The same while the server is down.
+    Known,
+    /// Through the member that a new node joins.
+    ThroughMember,
 }
 
 /// Each question is answered in [`super::Facts::truths`], unless it says otherwise.
@@ -81,8 +116,8 @@ pub enum Question {
     OtherStandby,
     /// The record with which recovery begins if `pg_wal` certainly lacks it, in `records`.
     MissingRecord,
-    /// Whether the data directory can be renamed, in `outcomes`.
-    CanRename,
+    /// Whether a copy could take the place of the data directory, in `outcomes`.
+    CanReplace,
     /// Whether the primary is still the primary, in `outcomes`. See also
     /// [`super::Primary::why_unusable`].
     IsStillPrimary,
@@ -124,6 +159,8 @@ pub enum Shutdown {
     Fast,
     /// The same, but it waits only briefly for standbys, and not for the archive.
     Prompt,
+    /// The same as `Fast`, but it waits only briefly for standbys, which get the rest later.
+    ForRestart,
     /// Without a checkpoint.
     Immediate,
 }

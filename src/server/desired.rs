@@ -42,6 +42,10 @@ pub struct DesiredState {
     pub permanent_slots: Option<BTreeSet<String>>,
     /// What logical failover slots need; `None` if there are none, or nothing must change now.
     pub failover_slots: Option<FailoverSlots>,
+    /// The first and the last timeline of the present drill.
+    pub drill: Option<(u32, u32)>,
+    /// The timeline of the primary, if this is the primary site.
+    pub real_timeline: Option<u32>,
     /// Whether automatic failover is paused.
     pub is_paused: bool,
     /// The standbys that commits wait for; `None` if the setting must not change now.

@@ -45,6 +45,24 @@ pub const LOST_FILES: &str = "this server has lost a directory with tables";
 /// Why a server is not rewound, or ends a recovery. ramd copies it.
 pub const COPIED_DATABASE: &str = "this server cannot replay that a database was moved or cloned";
 
+/// The file in the data directory with the error that has ended the server: the name of its
+/// [`Failure`], a space, and its message. Backups leave it out.
+pub const FAILURE_FILE: &str = "pgsql_tmp.pgraft_failure";
+
+crate::numbered::numbered! {
+    /// What has ended a server.
+    pub enum Failure {
+        /// The postmaster could not start.
+        Start = 1 "start",
+        /// The replay has failed.
+        Replay = 2 "replay",
+        /// The replay has run out of space.
+        Space = 3 "space",
+        /// pgraft refuses data that only a copy can replace.
+        Data = 4 "data",
+    }
+}
+
 /// The name of a standby on its primary: of its replication slot, and its `application_name`.
 pub fn standby_name(node: NodeId) -> String {
     format!("pgraft_{node}")

@@ -147,6 +147,9 @@ impl OwnServer {
         // After a demotion, the former primary still has to archive the timeline of the site.
         let other = now.primary().filter(|_| may_be_deposed && !now.cluster.site.follows());
         desired.timeline_of_other = other.map(|primary| primary.timeline);
+        desired.drill = now.cluster.drill_timelines();
+        let is_real = knows_log && now.cluster.site.role == SiteRole::Primary;
+        desired.real_timeline = now.primary().filter(|_| is_real).map(|it| it.timeline);
         desired.abandoned_timeline = now.cluster.abandoned_timeline();
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
         (desired.failover_slots, desired.is_paused) = (failover_slots, now.cluster.paused);

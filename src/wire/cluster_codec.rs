@@ -121,6 +121,7 @@ enums! {
         1 = Demoting,
         2 = Standby,
         3 = Promoting,
+        4 = Drill,
     };
     RoleChange "kind of role" {
         1 = Priority(priority),

@@ -86,8 +86,8 @@ impl Path {
                     facts.records.add(ok.map(|()| (choice == 2).then(Default::default)));
                 }
                 (Step::Ask(Question::PrimaryTimeline), _) => return None,
-                (Step::Ask(Question::CanRename | Question::IsStillPrimary), 2) => return None,
-                (Step::Ask(Question::CanRename | Question::IsStillPrimary), ..=1) => {
+                (Step::Ask(Question::CanReplace | Question::IsStillPrimary), 2) => return None,
+                (Step::Ask(Question::CanReplace | Question::IsStillPrimary), ..=1) => {
                     facts.outcomes.add(ok);
                 }
                 (Step::Ask(Question::HasData), 0) => facts.truths.add(ok.map(|()| true)),
@@ -96,6 +96,7 @@ impl Path {
                     facts.truths.add(ok.map(|()| choice == 0));
                 }
                 (Step::Ask(_) | Step::SaveWal, ..=2) => facts.truths.add(ok.map(|()| choice == 2)),
+                (Step::Stop(_), ..=1) => facts.texts.add(ok.map(|()| String::new())),
                 (_, ..=1) => facts.outcomes.add(ok),
                 _ => return None,
             }

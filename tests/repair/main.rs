@@ -3,6 +3,7 @@
 //! result only if you can explain the difference.
 
 mod all_answers;
+mod archive;
 mod policy;
 mod recovery;
 mod server;

@@ -103,7 +103,7 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
             Step::Ask(Question::MissingRecord) => {
                 facts.records.add(word.map(|is| is.map(|_| Lsn(0x80))));
             }
-            Step::Ask(Question::CanRename | Question::IsStillPrimary) => {
+            Step::Ask(Question::CanReplace | Question::IsStillPrimary) => {
                 facts.outcomes.add(word.map(drop));
             }
             Step::Ask(Question::HasData | Question::IsRunning | Question::PrimaryHasWal(_))
@@ -112,11 +112,12 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
             }
             Step::SaveWal if word == Ok(Some("unsaved".to_owned())) => {
                 facts.truths.add(Err(repair::Fault {
-                    keeps: Some(repair::Kept::Unsaved),
+                    cause: repair::Cause::Unsaved,
                     ..fault("could not save the commits")
                 }));
             }
             Step::SaveWal => facts.truths.add(truth(true)),
+            Step::Stop(_) => facts.texts.add(word.map(Option::unwrap_or_default)),
             Step::Ask(_) => facts.truths.add(truth(false)),
             _ => facts.outcomes.add(word.map(drop)),
         }

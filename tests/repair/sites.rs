@@ -150,6 +150,8 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
             "demote" => {
                 SiteChange::Demote { follow, archive_only: case.has("archive_only"), force }
             }
+            "drill" => SiteChange::Drill,
+            "end_drill" => SiteChange::EndDrill,
             _ => SiteChange::Detach,
         };
         let decide = if case.has("dry_run") { site::plan } else { site::next };
@@ -178,7 +180,9 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
                                 view.site.end = Some(Switch { timeline: 1, ends: view.lsn.0 });
                             }
                         }
-                        facts.views.add(word.and(ask(&world, &servers)));
+                        let mut view = word.and(ask(&world, &servers));
+                        view.iter_mut().for_each(|it| it.is_standby &= until != Until::Promoted);
+                        facts.views.add(view);
                     }
                     Step::Prove(_) => facts.proofs.add(word.map(|_| servers("east"))),
                     Step::Compare(_) => facts.differences.add(word.map(Vec::from_iter)),

@@ -75,7 +75,7 @@ impl Source {
     }
 
     /// The whole paths that `use` statements import, with the numbers of their lines.
-    fn imports(&self, code: &str) -> Vec<(usize, String)> {
+    pub fn imports(&self, code: &str) -> Vec<(usize, String)> {
         let mut imports = Vec::new();
         for (at, _) in code.match_indices("use ").filter(|(at, _)| is_word_at(code, *at, "use")) {
             let number = 1 + code[..at].matches('\n').count();
@@ -100,11 +100,16 @@ impl Source {
         imports
     }
 
+    /// The path of its module, such as `crate::act::start`.
+    pub fn module(&self) -> String {
+        let file = self.path.replace("/bin/ramd", "").replacen("src", "crate", 1);
+        file.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::")
+    }
+
     /// Replaces `super` by the path of that module.
     fn absolute(&self, path: &str) -> String {
-        let file = self.path.replace("/bin/ramd", "");
-        let file = file.trim_end_matches(".rs").trim_end_matches("/mod");
-        let mut module: Vec<&str> = ["crate"].into_iter().chain(file.split('/').skip(1)).collect();
+        let own = self.module();
+        let mut module = Vec::from_iter(own.split("::"));
         let rest = path.trim_start_matches("super::");
         match (path.len() - rest.len()) / "super::".len() {
             0 => path.to_owned(),

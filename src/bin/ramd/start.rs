@@ -15,7 +15,7 @@ use signal_hook::iterator::Signals;
 
 use crate::act::commands::Commands;
 use crate::act::{
-    archived_timelines, control, hooks, interrupted, join, reconciler, site, stand_in, unarchived,
+    archived_timelines, archiver, control, hooks, interrupted, join, reconciler, site, stand_in,
 };
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -97,15 +97,16 @@ pub fn run(options: &Options) -> Result<()> {
     monitor.start(&daemon)?;
     stand_in::start(&daemon)?;
     hooks::start(&daemon, &monitor)?;
-    unarchived::start(&daemon, &monitor)?;
-    archived_timelines::start(&daemon, &monitor)?;
-    site::watch::start(&daemon, &monitor)?;
-    site::restart_check::start(&daemon, &monitor)?;
-    let (commands, receiver) = Commands::new();
-    let reconciler = reconciler::start(&daemon, &monitor, receiver)?;
+    let (commands, requests) = Commands::new();
+    let reconciler = reconciler::start(&daemon, &monitor, (requests, commands.actions.clone()))?;
+    archiver::start(&daemon, &monitor, &commands)?;
+    archived_timelines::start(&daemon, &monitor, &commands)?;
+    site::watch::start(&daemon, &monitor, &commands)?;
     let facts = Collector::new(&daemon, &monitor);
-    rounds::start(&facts)?;
-    let api = listener.map(|listener| api::start(Operator::new(facts, commands), listener));
+    rounds::start(&facts, &commands)?;
+    let operator = Operator::new(facts, commands);
+    operator.start()?;
+    let api = listener.map(|listener| api::start(operator, listener));
     let api = api.transpose()?;
     loop {
         match signals.pending().next() {
@@ -124,7 +125,8 @@ pub fn run(options: &Options) -> Result<()> {
     // The next ramd continues an action that has not ended.
     let _ = reconciler.recv_timeout(EXIT_TIMEOUT);
     stand_in::finish();
-    unarchived::finish()
+    archiver::finish();
+    Ok(())
 }
 
 fn load_settings(options: &Options) -> Result<Settings> {

@@ -8,7 +8,7 @@ use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 use crate::inventory::preflight;
-use crate::model::finding::Finding;
+use crate::model::problem::Finding;
 use crate::model::settings::lines;
 use crate::observe::configuration::warnings;
 use crate::observe::server::Server;

@@ -226,7 +226,7 @@ impl<E: Effects> Operator<'_, E> {
             return Step::Next(Stage::Waiting);
         }
         let gives_up = site.end == Some(NO_WAL) && cx.cluster.site.role == SiteRole::Standby;
-        let end = if gives_up { site.end } else { cx.cluster.site.end };
+        let end = if gives_up { site.end } else { cx.cluster.site.with_role(site.role).end };
         let end = end.filter(|_| site.follows());
         let site = Site { end, ..site.clone() };
         if site == cx.cluster.site {

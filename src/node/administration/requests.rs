@@ -8,7 +8,8 @@ use super::commands::{AdminTask, Operator, Stage, Step, while_unformed};
 use super::trial;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    AdminRequest, Answer, Done, FailureKind, LeaderRequest, SettingChanges, SharedSettings, Version,
+    AdminRequest, Answer, Done, FailureKind, LeaderRequest, SettingChanges, SharedSettings,
+    SiteRole, Version,
 };
 use crate::node::context::Context;
 use crate::node::effects::Effects;
@@ -275,6 +276,9 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
     let (what, version) = match request {
         AdminRequest::SetRoles { .. } => ("roles", Version::V1_1),
         AdminRequest::SetSettings { .. } => ("settings", Version::V1_2),
+        AdminRequest::SetSite { site, .. } if site.role == SiteRole::Drill => {
+            ("drills", Version::V1_4)
+        }
         AdminRequest::SetSite { .. } => ("sites", Version::V1_2),
         AdminRequest::Judge { .. } => ("trials", Version::V1_3),
         _ => ("", Version::V1_0),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
+use crate::cluster::store::OPERATION_KEY;
 use crate::cluster::{Done, Found, Query, Read};
 use crate::node::context::Context;
 use crate::node::effects::Effects;
@@ -137,12 +138,18 @@ fn answer<E: Effects>(cx: &mut Context<E>, token: u64, query: &Query) {
     let store = &cx.cluster.store;
     let found = match query {
         Query::Get { key } => Found::Value(store.get(key).map(|item| item.value.clone())),
-        Query::Keys { prefix } => Found::Keys(store.keys(prefix).cloned().collect()),
+        Query::Keys { prefix } => {
+            Found::Keys(store.keys(prefix).filter(|key| *key != OPERATION_KEY).cloned().collect())
+        }
         Query::Items => {
-            let items = store.items().map(|(key, item)| (key.clone(), item.clone()));
+            let items = store
+                .items()
+                .filter(|(key, _)| *key != OPERATION_KEY)
+                .map(|(key, item)| (key.clone(), item.clone()));
             Found::Items(items.collect())
         }
     };
-    cx.fx.count(Counter::StoreReads, 1);
+    let is_of_ramd = matches!(query, Query::Get { key } if key == OPERATION_KEY);
+    cx.fx.count(Counter::StoreReads, u64::from(!is_of_ramd));
     cx.answers.push((token, Ok(Done { found, ..Done::default() })));
 }

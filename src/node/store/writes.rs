@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::quota::StoreQuota;
+use crate::cluster::store::OPERATION_KEY;
 use crate::cluster::{
     Answer, Change, Command, Done, Failure, FailureKind, KEY_BYTES_MAX, LeaderRequest,
     OUTCOMES_MAX, RequestId, Uuid, VALUE_BYTES_MAX,
@@ -198,11 +199,12 @@ impl StoreWrites {
             return Ok(()); // the node that sent it finds the outcome in the log
         }
         let (key_max, value_max) = (cx.config.kv_key_bytes_max, cx.config.kv_value_bytes_max);
-        if let Err(error) = change.check(key_max, value_max) {
+        let is_limited = change.key() != OPERATION_KEY;
+        if is_limited && let Err(error) = change.check(key_max, value_max) {
             return Err(Refusal::Final(failures::beyond_limit(&error)));
         }
         let bytes_max = cx.config.kv_store_bytes_max;
-        if !self.quota.fits(&cx.cluster.store, &change, bytes_max) {
+        if is_limited && !self.quota.fits(&cx.cluster.store, &change, bytes_max) {
             let bytes = cx.cluster.store.bytes();
             return Err(Refusal::Final(failures::store_full(bytes, bytes_max)));
         }

@@ -16,7 +16,9 @@ use crate::pg::internals::numbers::STATEMENT_TIMEOUT;
 use crate::pg::internals::symbols::{disable_timeout, enable_timeout_after};
 use crate::pg::{facts, fence, guc, shared, slot_copies, slots};
 use crate::server::auto_conf;
-use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, Scope, decode};
+use crate::server::reconciler::{
+    AdminCommand, SYNCHRONOUS_STANDBY_NAMES, Scope, decode, slot_owner,
+};
 use crate::storage::replace_data_file;
 use crate::text::one_line;
 
@@ -106,6 +108,12 @@ fn carry_out(command: &AdminCommand) -> Result<(), String> {
         }
         AdminCommand::AwaitReload => await_reload(),
         AdminCommand::CreateSlot { name, reserve } => create_slot(name, *reserve),
+        AdminCommand::KeepWal { name }
+            if slots::data().count() < facts::settings().slots_max as usize =>
+        {
+            create_slot(name, true)
+        }
+        AdminCommand::KeepWal { .. } => Ok(()),
         AdminCommand::CopySlot { name, reserve } => copy_slot(name, *reserve),
         AdminCommand::AdvanceSlot { name, lsn } => advance_slot(name, *lsn),
         AdminCommand::DropSlot { name } => drop_slot(name),
@@ -265,6 +273,9 @@ fn create_slot(name: &str, reserve: bool) -> Result<(), String> {
         }
         if reserve && (*pg_sys::MyReplicationSlot).data.restart_lsn == 0 {
             pg_sys::ReplicationSlotReserveWal();
+            if slot_owner(name).is_some() {
+                slot_copies::begin_at_checkpoint(name);
+            }
             pg_sys::ReplicationSlotMarkDirty();
             pg_sys::ReplicationSlotSave();
         }

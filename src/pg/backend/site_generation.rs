@@ -7,6 +7,7 @@ use std::ffi::{CString, c_int};
 
 use pgrx::{PgLogLevel, pg_sys};
 
+use crate::cluster::SiteRole;
 use crate::pg::{facts, shared};
 use crate::site_proof;
 
@@ -29,12 +30,12 @@ extern "C-unwind" fn replace_message(error: &mut pg_sys::ErrorData) {
     }
 }
 
-/// A site that follows answers with generation 0, which deposes nobody.
+/// A site that follows, or is in a drill, answers with generation 0, which deposes nobody.
 fn answer(message: &str) -> Option<CString> {
     let nonce = facts::nonce();
     let challenge = site_proof::challenge_in(&nonce, message)?;
     let view = shared::get()?.page().view()?;
-    let generation = if view.site.follows() { 0 } else { view.site.generation };
+    let generation = if view.site.role == SiteRole::Primary { view.site.generation } else { 0 };
     let sites = [view.cluster_id.as_str(), &view.site.other];
     CString::new(site_proof::answer(&nonce, challenge, sites, generation)).ok()
 }

@@ -8,8 +8,8 @@
 //!
 //! If commits need no standby, the report still waits for one, but only as long as one works.
 //!
-//! In a drill, two sites have the same subscription, and each change goes to only one of them. So
-//! `pgraft.hold_subscriptions` keeps the tested site's workers from connecting to the publisher.
+//! In a drill, two sites have the same subscription, and each change would go to only one of them.
+//! So the workers of the tested site do not connect, as with `pgraft.hold_subscriptions`.
 
 use std::ffi::{CStr, c_char, c_int};
 use std::ptr;
@@ -20,6 +20,7 @@ use pgrx::pg_sys;
 use crate::pg::internals::symbols::IsLogicalWorker;
 use crate::pg::synchronous::Reached;
 use crate::pg::wait::{self, Check};
+use crate::pg::wal::drill;
 use crate::pg::{facts, guc, shared, slots};
 use crate::server::reconciler::slot_owner;
 use crate::shmem::{FenceMode, Standing, Verdict};
@@ -92,12 +93,16 @@ unsafe extern "C-unwind" fn connect(
     error: *mut *mut c_char,
 ) -> *mut pg_sys::WalReceiverConn {
     stranded::end_worker();
+    let hold = match () {
+        () if guc::hold_subscriptions() => Some(c"pgraft.hold_subscriptions is on"),
+        () => drill::is_running().then_some(c"this site is in a drill"),
+    };
     // SAFETY: PostgreSQL's function gets the arguments unchanged. Callers only read the message.
     unsafe {
-        match (*WRAPPED).walrcv_connect.filter(|_| !guc::hold_subscriptions()) {
+        match (*WRAPPED).walrcv_connect.filter(|_| hold.is_none()) {
             Some(connect) => connect(conninfo, replication, logical, needs_password, name, error),
             None => {
-                *error = c"pgraft.hold_subscriptions is on".as_ptr().cast_mut();
+                *error = hold.unwrap_or_default().as_ptr().cast_mut();
                 ptr::null_mut()
             }
         }

@@ -1,5 +1,6 @@
-//! Makes pgraft the server's archive module, so that it can withhold [`superseded`] segments. It
-//! passes all other files to the administrator's `archive_command` or `archive_library`.
+//! Makes pgraft the server's archive module, so that it can withhold [`superseded`] segments, and
+//! drop those of a [`drill`]. It passes all other files to the administrator's `archive_command` or
+//! `archive_library`.
 //!
 //! The settings keep the administrator's values. For that, each gets a variable of pgraft, while
 //! the variables that the archiver reads name this library.
@@ -14,7 +15,7 @@ use super::symbols::{
     ArchiveModule, ArchiveModuleInit, XLogArchiveLibrary, arch_module_check_errdetail_string,
     load_external_function, shell_archive_init,
 };
-use crate::pg::wal::superseded;
+use crate::pg::wal::{drill, superseded};
 
 const NO_COMMAND: *mut c_char = c"".as_ptr().cast_mut();
 
@@ -126,8 +127,10 @@ unsafe extern "C-unwind" fn archive_file(
 ) -> bool {
     // SAFETY: the module is loaded, and gets the arguments unchanged.
     unsafe {
-        !CStr::from_ptr(name).to_str().is_ok_and(superseded::is_superseded)
-            && (*MODULE).archive_file.is_some_and(|it| with_command(|| it(state, name, path)))
+        let text = CStr::from_ptr(name).to_str();
+        text.is_ok_and(drill::has_written)
+            || (!text.is_ok_and(superseded::is_superseded)
+                && (*MODULE).archive_file.is_some_and(|it| with_command(|| it(state, name, path))))
     }
 }
 

@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 16 << 10;
 
 static mut PREVIOUS_HOOK: pg_sys::emit_log_hook_type = None;
 
-/// Installs the hook, while libraries are preloaded.
+/// Installs the hook, which also serves `failure`, while libraries are preloaded.
 pub(in crate::pg) fn install() {
     // SAFETY: the only thread of the postmaster.
     unsafe {
@@ -32,6 +32,7 @@ pub(in crate::pg) fn install() {
 unsafe extern "C-unwind" fn on_message(message: *mut pg_sys::ErrorData) {
     // SAFETY: a variable of this process; PostgreSQL passes a valid message.
     unsafe {
+        super::failure::record(&*message);
         if !pg_sys::IsUnderPostmaster {
             record(&*message);
         }

@@ -4,12 +4,14 @@
 //! - `wal_on_disk`, `wal_reader` — the WAL that a standby has not replayed
 //! - `receiver` — the state of the WAL receiver
 //! - `damage` — received WAL that a standby cannot read
+//! - `drill` — the WAL of a drill
 //! - `first_segment` — completes the first segment of a timeline that was received in part
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `superseded` — keeps a former primary from archiving WAL after the fork
 //! - `timeline_end` — supplies the segment in which a timeline ends
 
 pub(super) mod damage;
+pub(super) mod drill;
 pub(super) mod first_segment;
 pub(super) mod receiver;
 pub(super) mod segment_end;

@@ -20,6 +20,7 @@ use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,
     SharedFiles, Source, SynchronousReplication, WalReceiver, WalSpace,
 };
+use crate::shmem::FenceMode;
 use crate::sys;
 
 /// Observes the server. It takes some files and spinlocks, and no lock for long.
@@ -74,6 +75,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         slots: slots::physical(),
         logical: slots::logical(),
         archives_wal: facts::archives_wal(),
+        is_fenced: is_fenced(),
         refuses_clients: facts::is_stopping(),
         configuration_error: files.error.clone(),
         shared: shared_files(),
@@ -188,5 +190,14 @@ fn source(name: &CStr) -> Source {
         Some(file) if file.ends_with("postgresql.auto.conf") => Source::AlterSystem,
         Some(_) => Source::ConfigurationFile,
         None => Source::Other,
+    }
+}
+
+fn is_fenced() -> bool {
+    let Some(fence) = shared::get().map(|it| it.page().fence()) else { return false };
+    match fence.mode {
+        FenceMode::Off => false,
+        FenceMode::Open => sys::now_boottime_ns() >= fence.until_ns,
+        FenceMode::Closed | FenceMode::Paused | FenceMode::Yielded => true,
     }
 }

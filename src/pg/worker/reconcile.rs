@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::wal::segment_end::SegmentEnd;
-use crate::pg::wal::{receiver, superseded, timeline_end, timelines, wal_on_disk};
+use crate::pg::wal::{drill, receiver, superseded, timeline_end, timelines, wal_on_disk};
 use crate::pg::{
     configuration, facts, sender, shared, slot_copies, slots, synchronous, wait_events,
 };
@@ -150,6 +150,10 @@ impl Reconciliation {
             wal_on_disk::keep_commits_of_site();
         }
         self.limit_archive(&server);
+        // This precedes the promotion of a drill.
+        if let Some(Err(error)) = self.reconciler.desired_state().map(drill::note) {
+            log::warn!("{error}");
+        }
         let plan = self.reconciler.plan(&server);
         self.due_ns = plan.check_at_ns;
         let mut actions = plan.actions.into_iter();

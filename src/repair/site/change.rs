@@ -40,6 +40,8 @@ impl Sites {
             SiteChange::Demote { ref follow, archive_only, force } => {
                 self.demote(!archive_only && (follow.is_some() || site.streams), force)
             }
+            SiteChange::Drill => self.drill(),
+            SiteChange::EndDrill => self.end_drill(),
             SiteChange::Detach => {
                 let alone =
                     Site { other: String::new(), servers: Vec::new(), streams: false, ..site };
@@ -69,7 +71,7 @@ impl Sites {
             (site.other, site.servers) = (other.name.clone(), other.servers.clone());
         }
         let role = match site.role {
-            SiteRole::Primary | SiteRole::Demoting => SiteRole::Demoting,
+            SiteRole::Primary | SiteRole::Drill | SiteRole::Demoting => SiteRole::Demoting,
             SiteRole::Standby | SiteRole::Promoting => SiteRole::Standby,
         };
         facts.set(own, site.with_role(role))?;
@@ -112,7 +114,7 @@ impl Sites {
         Ok(promoted? + &held)
     }
 
-    /// Holds the subscriptions of a detached site. At a paired site, ends a hold left by a drill.
+    /// Holds the subscriptions of a detached site. At a paired site, ends a hold left from then.
     /// Returns a warning: a failure does not prevent the promotion, which may end an outage.
     fn prepare_subscriptions(&mut self) -> Next<String> {
         if self.facts.holds_subscriptions && !self.own.site.other.is_empty() {

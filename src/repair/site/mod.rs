@@ -1,8 +1,11 @@
 //! Changes the roles of the two sites (docs/decisions/two-sites.md). Each change can be repeated
 //! after an interruption. In between, at most one site accepts writes.
 
+pub mod addresses;
 mod change;
+mod drill;
 mod plan;
+pub mod upkeep;
 
 use std::time::Duration;
 
@@ -45,6 +48,10 @@ pub enum SiteChange {
     },
     /// This site forgets the other one.
     Detach,
+    /// This standby site accepts writes for a test, while the other one goes on.
+    Drill,
+    /// It gives these writes up, and follows again.
+    EndDrill,
 }
 
 /// What a server says about both sites.
@@ -109,11 +116,11 @@ impl SiteView {
     }
 
     /// The generation that deposes the site `own`, if this one was promoted later. If both were
-    /// promoted by force, their names decide.
+    /// promoted by force, their names decide. `follows` also holds in a drill.
     pub fn supersedes(&self, own: &str, follows: bool, generation: u64) -> Option<u64> {
         let is_tie = !follows && self.leads && self.site.generation == generation && generation > 0;
         let theirs = self.site.generation + u64::from(is_tie && self.name.as_str() < own);
-        (!self.site.follows() && theirs > generation).then_some(theirs)
+        (self.site.role == SiteRole::Primary && theirs > generation).then_some(theirs)
     }
 
     /// The highest timeline that a server of its site may have begun.
@@ -234,6 +241,8 @@ pub enum Until {
     Leader,
     /// Its leader is the named server.
     Named,
+    /// That server is no standby.
+    Promoted,
     /// It is not being demoted, and its named server answers.
     Demoted,
     /// It has received WAL up to here, or does not stream.
@@ -251,6 +260,7 @@ impl Until {
             && match self {
                 Until::Leader => true,
                 Until::Named => now.is_named,
+                Until::Promoted => now.is_named && !now.is_standby,
                 Until::Demoted => now.is_named && now.site.role != SiteRole::Demoting,
                 Until::Near(timeline, lsn) => {
                     now.timeline == timeline && (now.lsn >= lsn || !now.site.streams)
@@ -263,7 +273,7 @@ impl Until {
     /// The limit: for the restart of a primary, or for an election or WAL that is on its way.
     pub fn timeout(self) -> Duration {
         Duration::from_secs(match self {
-            Until::Demoted => 120,
+            Until::Demoted | Until::Promoted => 120,
             Until::Named => 5,
             _ => 15,
         })
@@ -301,6 +311,7 @@ impl Facts {
         let what = match until {
             _ if until.holds(&view) => return Ok(view),
             Until::Leader | Until::Named => "the site has a leader",
+            Until::Promoted => &format!("site {} has a primary", view.name),
             Until::Demoted => {
                 &format!("ramd has restarted the primary of site {} as a standby", view.name)
             }

@@ -31,17 +31,24 @@ pub fn check_pairing(name: &str, other: &SiteView) -> Known<()> {
 impl Sites {
     pub(super) fn plan(&mut self, change: &SiteChange) -> Next<String> {
         let (name, other) = (&self.own.name, &self.own.site.other);
+        let is_drill = |it: &&SiteView| it.site.role == SiteRole::Drill;
+        let drill = [&self.own].into_iter().chain(&self.other).find(is_drill);
         match *change {
+            SiteChange::EndDrill => self.plan_end_of_drill(),
+            // The site of the drill may be lost for good.
+            SiteChange::Detach if self.own.site.role != SiteRole::Drill && !other.is_empty() => Ok(
+                format!("make site {name} forget site {other}, so that neither checks the other"),
+            ),
+            _ if let Some(SiteView { name, .. }) = drill => refuse(
+                format!("site {name} is in a drill"),
+                "Run `pgraftctl site drill --end` there.",
+            ),
+            SiteChange::Drill => self.plan_drill(),
             SiteChange::Promote { force } => Ok(self.plan_promotion(force)? + &self.differences()?),
             SiteChange::Demote { ref follow, force, .. } => {
                 self.plan_demotion(follow.is_some(), force)
             }
-            SiteChange::Detach if other.is_empty() => {
-                refuse("no server of another site is known", "")
-            }
-            SiteChange::Detach => Ok(format!(
-                "make site {name} forget site {other}, so that neither checks the other"
-            )),
+            SiteChange::Detach => refuse("no server of another site is known", ""),
         }
     }
 

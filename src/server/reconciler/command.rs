@@ -33,6 +33,11 @@ pub enum AdminCommand {
         /// Whether the slot keeps WAL from now on.
         reserve: bool,
     },
+    /// Create a physical slot that keeps the WAL from the last checkpoint on, if there is room.
+    KeepWal {
+        /// The name of the slot.
+        name: String,
+    },
     /// Create the copy of a shared physical slot, unless a slot has that name.
     CopySlot {
         /// The name of the slot.
@@ -88,6 +93,7 @@ impl AdminCommand {
             AdminCommand::CopySlot { name, reserve: true } => vec!["copy reserved slot", name],
             AdminCommand::CopySlot { name, reserve: false } => vec!["copy slot", name],
             AdminCommand::DropSlot { name } => vec!["drop slot", name],
+            AdminCommand::KeepWal { name } => vec!["keep wal", name],
             AdminCommand::SwitchWal => vec!["switch wal"],
             AdminCommand::Login { name, conninfos } => vec!["login", name, conninfos],
         };
@@ -111,6 +117,7 @@ impl AdminCommand {
                 AdminCommand::AdvanceSlot { name: text()?, lsn: text()?.parse().ok()? }
             }
             "drop slot" => AdminCommand::DropSlot { name: text()? },
+            "keep wal" => AdminCommand::KeepWal { name: text()? },
             "login" => AdminCommand::Login { name: text()?, conninfos: text()? },
             "switch wal" => AdminCommand::SwitchWal,
             _ => return None,
@@ -157,6 +164,7 @@ mod tests {
         let name = || "pgraft_2".to_owned();
         let commands = vec![
             AdminCommand::DropSlot { name: name() },
+            AdminCommand::KeepWal { name: name() },
             AdminCommand::CreateSlot { name: name(), reserve: true },
             AdminCommand::CreateSlot { name: name(), reserve: false },
             AdminCommand::CopySlot { name: name(), reserve: true },

@@ -30,6 +30,7 @@ mod copies;
 mod logical;
 mod lost;
 mod replication;
+mod rewind;
 mod senders;
 mod server;
 mod shared;
@@ -197,6 +198,7 @@ pub struct Reconciler {
     consumers: consumers::Consumers,
     copies: copies::Copies,
     lost: lost::LostMembers,
+    wal_for_rewind: rewind::WalForRewind,
     is_report_requested: bool,
     reported: ServerReport,
     reported_ns: u64,
@@ -384,6 +386,7 @@ impl Reconciler {
         self.report_changes(server, &to_do, &mut actions);
         let check_at_ns = self.next_check(server.now_ns, &to_do);
         actions.append(&mut to_do.actions);
+        commands.iter().for_each(|commands| self.wal_for_rewind.started(commands));
         actions.extend(commands.map(Action::RunCommands));
         Plan { actions, check_at_ns }
     }
@@ -551,6 +554,8 @@ impl Reconciler {
         let are_names_new = self.names_change.is_recent(server);
         let is_deposed =
             !is_standby && !matches!(role, DesiredRole::Primary { .. } | DesiredRole::Unchanged);
+        let is_replaced = is_deposed || desired.timeline_of_other.is_some() || desired.leads_site;
+        self.wal_for_rewind.plan(is_replaced, server, to_do);
         match desired.auto_timeout_ms.filter(|_| !is_standby && !is_deposed) {
             Some(ms) => self.confirmers.observe(self.senders.vouched(&desired), ms, server, to_do),
             None => self.confirmers = Default::default(),

@@ -67,6 +67,8 @@ pub struct Server {
     pub logical: Logical,
     /// Whether the server archives WAL.
     pub archives_wal: bool,
+    /// The fence lets no commit pass.
+    pub is_fenced: bool,
     /// A shutdown has begun, so the server takes no new clients.
     pub refuses_clients: bool,
     /// The error in the configuration files that keeps PostgreSQL from applying any of them; empty

@@ -56,6 +56,7 @@ pub(super) fn standby() -> Server {
         wal_space: WalSpace::default(),
         archives_wal: true,
         logical: Logical::default(),
+        is_fenced: false,
         refuses_clients: false,
         configuration_error: String::new(),
         admin_worker: AdminWorker::Idle,

@@ -184,7 +184,8 @@ impl Node {
         Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned()))
     }
 
-    pub(crate) fn pgraftctl_command(&self, arguments: &[&str]) -> Command {
+    /// The same for a test that does not wait for its end.
+    pub fn pgraftctl_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.install.program("pgraftctl"));
         command.args(arguments).env("PGRAFT_URL", self.api_url());
         command.env("PGRAFT_TOKEN_FILE", self.token_file());

@@ -173,7 +173,8 @@ fn after_useless_backups_another_standby_is_copied() {
                 node,
                 "incomplete",
                 &format!(
-                    "{} -d \"${{1#*=}}\" -D ${{4#*=}} $5 -c fast\nrm -r ${{4#*=}}/pg_notify",
+                    "{} -d \"${{1#*=}}\" -D ${{4#*=}} $5 -c fast\n\
+                     echo x >${{4#*=}}/pg_logical/replorigin_checkpoint",
                     program("pg_basebackup")
                 ),
             )?,

@@ -94,10 +94,11 @@ fn what_would_end_a_promotion_or_a_start_is_reported() {
         node.await_output(&["doctor"], "node2: recovery_end_command cannot be executed")?;
         run(node, "ALTER SYSTEM SET unix_socket_directories = '@abstract', '/nonexistent'")?;
         node.await_output(&["restart", "2", "--dry-run"], "because of \"/nonexistent\"")?;
+        run(node, "ALTER SYSTEM RESET unix_socket_directories")?;
         run(node, "ALTER SYSTEM SET shared_preload_libraries = pgraft, mistyped")?;
-        node.await_output(&["restart", "2", "--dry-run"], "\"mistyped\", which is missing")?;
+        node.await_output(&["restart", "2", "--dry-run"], "could not access file \"mistyped\"")?;
         run(node, "ALTER SYSTEM SET wal_level = minimal")?;
-        node.await_output(&["restart", "2", "--dry-run"], "would not start because of wal_level")?;
+        node.await_output(&["restart", "2", "--dry-run"], "requires \"wal_level\" to be")?;
         run(node, "ALTER SYSTEM SET pgraft.fence = off")?;
         run(node, "SELECT pg_reload_conf()")?;
         node.await_output(&["doctor"], "node2: pgraft.fence is off for all sessions")

@@ -69,6 +69,7 @@ mod ramd_tls;
 mod rejoin;
 mod restore;
 mod roles;
+mod rolling;
 mod saved_wal;
 mod security;
 mod settings_on_trial;

@@ -305,8 +305,10 @@ fn an_interrupted_restart_in_place_ends_its_pause() {
         await_log(primary, "received fast shutdown request")?;
         restart.stdin.as_mut().expect("a pipe").write_all(b"\x03").expect("Ctrl-C");
         std::fs::remove_dir(slow).expect("a directory");
-        outcome(finish(restart, String::new())?, 130, &["a second interrupt"])?;
-        primary.await_output(&["status"], "automatic failover on")
+        outcome(finish(restart, String::new())?, 130, &["node1: restart 1 of 1"])?;
+        outcome(primary.pgraftctl(&["restart", "--watch"])?, 0, &["node1: restart 1 of 1"])?;
+        primary.await_output(&["status"], "automatic failover on")?;
+        primary.await_output(&["status"], "Writes OK on node1")
     });
 }
 

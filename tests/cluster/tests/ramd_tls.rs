@@ -136,13 +136,13 @@ fn a_new_key_is_reported_and_one_that_others_may_read_prevents_a_restart() {
         let key = node.data().join("server.key");
         node.account.run("/bin/chmod", &["644", &key.to_string_lossy()])?;
         node.await_output(&["doctor"], "server.key\" has changed")?;
-        node.await_output(&["doctor"], "the key has group or world access")?;
+        node.await_output(&["doctor"], "server.key\" has group or world access")?;
         let restart = ["restart", "1", "--dry-run"];
         node.await_output(&restart, "the server would not start")?;
         node.account.run("/bin/chmod", &["600", &key.to_string_lossy()])?;
         install(node, &Authority::new().cert(), &node.data().join("server.crt"))?;
-        node.await_output(&restart, "the key does not match the certificate")?;
-        node.await_output(&["reload", "1", "--dry-run"], "the key does not match")?;
+        node.await_output(&restart, "key values mismatch")?;
+        node.await_output(&["reload", "1", "--dry-run"], "key values mismatch")?;
         std::fs::remove_file(node.data().join("server.crt")).expect("a file");
         node.await_output(&restart, "server.crt\": No such file")
     });

@@ -57,9 +57,12 @@ fn a_server_that_fails_after_its_restart_runs_with_the_last_values_that_have_wor
         let _ramds = cluster.start_healthy("")?;
         let first = cluster.node(1);
         first.change(&["config", "set", "work_mem=5MB"])?;
+        // The rehearsal of the start finds this one, so that no server is stopped.
+        first.change(&["config", "set", "shared_preload_libraries=pgraft,/bin/sh"])?;
+        fails(first, &["restart", "--pending", "--yes"], "could not load library \"/bin/sh\"")?;
+        first.change(&["config", "unset", "shared_preload_libraries"])?;
         for (name, value, why) in [
-            // A missing library would be refused before the restart.
-            ("shared_preload_libraries", "pgraft,/bin/sh", "could not load library \"/bin/sh\""),
+            ("shared_buffers", "7TB", "could not map anonymous shared memory"),
             ("listen_addresses", "127.0.0.2", "the login of a member has failed"),
             ("max_wal_senders", "0", "was taken back"),
         ] {

@@ -1,6 +1,7 @@
 //! A cluster that follows another one (docs/operations/second-site.md).
 
 mod addresses;
+mod drill;
 mod obstacles;
 mod returns;
 

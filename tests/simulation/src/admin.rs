@@ -82,6 +82,9 @@ impl World {
                 let reserved = self.pg_mut(host).reserved_slots.entry(name).or_insert(reserve);
                 *reserved |= reserve;
             }
+            AdminCommand::KeepWal { name } => {
+                self.pg_mut(host).reserved_slots.insert(name, true);
+            }
             AdminCommand::DropSlot { name } => {
                 let is_active =
                     self.pg(host).slots().iter().any(|slot| slot.name == name && slot.is_active);

@@ -30,7 +30,7 @@ mod net;
 mod people;
 mod postgres;
 mod recovery;
-mod repairs;
+pub mod repairs;
 mod run;
 mod scenario;
 mod settings;

@@ -326,6 +326,7 @@ impl World {
             wal_space: Default::default(),
             logical: self.logical(host),
             archives_wal: self.mix.archives,
+            is_fenced: false,
             refuses_clients: false,
             configuration_error: String::new(),
             admin_worker: match self.up(host).and_then(|up| up.main.admin_worker) {

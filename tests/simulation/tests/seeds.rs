@@ -1,5 +1,6 @@
 //! Tests that runs can be repeated, and plays a few seeds in every build.
 
+use pgraft_simulation::repairs;
 use pgraft_simulation::{Subject, run};
 
 #[test]
@@ -29,5 +30,21 @@ fn seeds_that_found_bugs_pass_all_checks() {
     for seed in [112, 200, 305, 470, 673, 1130, 1320, 1431, 3184, 8679, 12384, 15595, 16719, 17224]
     {
         run(seed, Subject::Cluster(5), false);
+    }
+}
+
+#[test]
+fn the_seeds_of_repairs_reach_every_action_of_ramd() {
+    let reached = std::collections::BTreeSet::from_iter((0..300).flat_map(repairs::reached));
+    for (group, names) in [
+        ("action", "Watch Start Restart RestoreLogins EndShutdown EndPassphraseCommand Stop"),
+        ("action", "ChangeSettings Rejoin Demote CheckStandby Join"),
+        ("restart", "Write Pause Restart Switchover CheckLogin"),
+        ("upkeep", "RemoveHistories Set"),
+        ("archive", "Archive Ask Forget Record"),
+    ] {
+        for name in names.split(' ') {
+            assert!(reached.contains(&format!("{group} {name}")), "{group} {name}");
+        }
     }
 }

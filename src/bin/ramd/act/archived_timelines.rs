@@ -3,6 +3,7 @@
 //! On a standby, it records the last timeline if that is later than the primary's, as after a test
 //! restore. A failover does not wait for a slow archive, but must not use such a number again.
 
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,9 @@ use pgraft::cluster::PgRole;
 use pgraft::sys::now_boottime_ns;
 use pgraft::timeline_history::ARCHIVED_FILE;
 
+use super::commands::Commands;
 use crate::base::daemon::Daemon;
-use crate::base::error::Result;
+use crate::base::error::{Error, Result};
 use crate::base::{files, threads};
 use crate::observe::abandoned;
 use crate::observe::archive::{self, Search};
@@ -23,8 +25,8 @@ use crate::observe::server::Server;
 const SLOW: Duration = Duration::from_millis(250);
 const RECENT_NS: u64 = 30_000_000_000;
 
-pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
-    let (daemon, monitor) = (daemon.clone(), monitor.clone());
+pub fn start(daemon: &Daemon, monitor: &Monitor, commands: &Commands) -> Result<()> {
+    let (daemon, monitor, commands) = (daemon.clone(), monitor.clone(), commands.clone());
     threads::spawn("ramd histories", move || {
         let mut last: Option<(u32, Instant)> = None;
         let mut watch = abandoned::Watch::default();
@@ -36,8 +38,17 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
             }
             let Some(timeline) = followed_timeline(&monitor) else { continue };
             if last.is_none_or(|(of, when)| of != timeline || when.elapsed() >= interval * 20) {
-                if let Err(error) = update(&daemon, &monitor, timeline) {
-                    log::warn!("{error}");
+                let Some(ticket) = commands.actions.ticket(&daemon) else { continue };
+                let (began_ns, data) = (now_boottime_ns(), daemon.settings.data.clone());
+                let search =
+                    archive::search_last_timeline(&daemon, &Server::new(&daemon), timeline);
+                if followed_timeline(&monitor).is_none() {
+                    continue;
+                }
+                match commands.edit(ticket, move || record(&data, timeline, search, began_ns)) {
+                    Err(Error::Outdated) => continue,
+                    Err(error) => log::warn!("{error}"),
+                    Ok(()) => {}
                 }
                 last = Some((timeline, Instant::now()));
             }
@@ -45,21 +56,14 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     })
 }
 
-fn update(daemon: &Daemon, monitor: &Monitor, timeline: u32) -> Result<()> {
-    let began_ns = now_boottime_ns();
-    let Search { last, missing_after } =
-        archive::search_last_timeline(daemon, &Server::new(daemon), timeline);
-    // A repair may have begun meanwhile.
-    if followed_timeline(monitor).is_none() {
-        return Ok(());
-    }
-    let state = State::open(&daemon.settings.data);
+fn record(data: &Path, timeline: u32, search: Search, began_ns: u64) -> Result<()> {
+    let (Search { last, missing_after }, state) = (search, State::open(data));
     state.set(Field::FreeUntilNs, 0);
     if missing_after >= Some(SLOW) {
         state.set(Field::FreeTimeline, u64::from(last) + 1);
         state.set(Field::FreeUntilNs, began_ns + RECENT_NS);
     }
-    let file = daemon.settings.data.join(ARCHIVED_FILE);
+    let file = data.join(ARCHIVED_FILE);
     let noted = files::read_text(&file)?.and_then(|text| text.trim().parse::<u32>().ok());
     let found = Some(last).filter(|last| *last > timeline);
     // An archive that fails still has the timelines that it had.

@@ -1,35 +1,29 @@
-//! Starts and stops the server. A fast shutdown that takes too long and makes no progress becomes
-//! an immediate one, and that one a kill, so that ramd can also stop a server that hangs.
+//! Stops the server. A fast shutdown that takes too long and makes no progress becomes an immediate
+//! one, and that one a kill, so that ramd can also stop a server that hangs.
 
 use std::cell::Cell;
 use std::fs;
-use std::path::Path;
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgraft::cluster::NodeRequest;
 use pgraft::config::Config;
 use pgraft::node::host::local;
-use pgraft::repair::{Shutdown, Stage};
-use pgraft::storage::Owner;
-use pgraft::sys::{children, is_stopped, pid_in_use};
-use pgraft::wal_files::is_segment_name;
+use pgraft::repair::Shutdown;
+use pgraft::sys::{children, is_stopped};
 
-use super::{debian, settings, site, slots, start_options, tablespaces, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files;
-use crate::base::program::Program;
 use crate::base::watch::Watch;
-use crate::model::reporter::Disk;
-use crate::observe::configuration::loads_pgraft;
+use crate::observe::control_data;
 use crate::observe::page::Page;
-use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
-use crate::observe::sql::Target;
-use crate::observe::{checkpoint, control_data, next_start, rollback, server_log};
+use crate::observe::server::Server;
 
+/// The maximum time to wait for a running `archive_command` before an immediate shutdown or the
+/// exit of ramd. Killing the command could leave an incomplete file in the archive.
+pub const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,199 +40,7 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
-const BLANK_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A start also fails if the server is killed, so new settings get this many attempts.
-const STARTS_ON_TRIAL: u32 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Starts the server and waits until it accepts connections. Returns what was done.
-pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
-    start_within(daemon, server, daemon.settings.start_timeout)
-}
-
-/// Like [`start`], but waits at most `timeout` for connections.
-pub fn start_within(daemon: &Daemon, server: &Server, timeout: Duration) -> Result<String> {
-    if daemon.state.get().progress.stage != Stage::None {
-        return Err(Error::RepairPending);
-    }
-    if let Some(postmaster) = server.postmaster() {
-        return Ok(format!("already running as process {}", postmaster.pid));
-    }
-    if !server.has_data() {
-        return Err(Error::NoDataDirectory(daemon.settings.data.clone()));
-    }
-    // On such a disk, the server would crash repeatedly.
-    let wal = daemon.settings.data.join("pg_wal");
-    if wal.exists() && pgraft::node::host::disks::has_failed(&wal) {
-        return Err(Error::FailedDisk(wal));
-    }
-    end_orphans(daemon, server)?;
-    // These are the rights that PostgreSQL and pgraft refuse.
-    for (dir, refused) in [(server.data(), 0o027), (&daemon.current_pgraft_conf().data_dir, 0o022)]
-    {
-        files::make_private(dir, refused).unwrap_or_else(|error| log::warn!("{error}"));
-    }
-    if let Err(error) = settings::apply(daemon) {
-        log::warn!("could not apply the settings of the cluster: {error}");
-    }
-    if let Err(error) = settings::apply_delay(daemon) {
-        log::warn!("could not apply the delay of this standby: {error}");
-    }
-    tablespaces::make_links_absolute(server.data()).unwrap_or_else(|error| log::warn!("{error}"));
-    slots::drop_damaged(server.data()).unwrap_or_else(|error| log::warn!("{error}"));
-    // If the data directory was moved or upgraded, ramd.conf says which one is the member.
-    let raft = &daemon.current_pgraft_conf().data_dir;
-    if let Ok(Some(former)) = Owner::other_than(server.data(), raft)
-        && Server::in_directory(&former.data).postmaster().is_none()
-        && let Err(error) = (Owner { data: server.data().to_owned(), ..former }).store(raft)
-    {
-        log::warn!("{error}");
-    }
-    check_libraries(daemon, server)?;
-    remove_stale_lock_files(daemon)?;
-    check_wal_is_mounted(server)?;
-    site::watch::recall_pairing(daemon).unwrap_or_else(|error| log::warn!("{error}"));
-    if !daemon.state.get().site.follows {
-        // This site goes on if the other one does not answer.
-        let _ = site::watch::check(daemon);
-    }
-    demote_if_behind_archive(daemon, server)?;
-    if is_member(daemon) {
-        slots::suspend_synchronization(daemon, server).unwrap_or_else(|it| log::warn!("{it}"));
-    }
-    let mut started = launch(daemon, server, timeout);
-    let again = || {
-        end_orphans(daemon, server)?;
-        remove_stale_lock_files(daemon)?;
-        launch(daemon, server, timeout)
-    };
-    for _ in 1..STARTS_ON_TRIAL {
-        if started.is_err() && !settings::ledger(daemon).proven.is_empty() {
-            started = again();
-        }
-    }
-    let Err(Error::StartFailed { reason, .. }) = &started else { return started };
-    let other = settings::start_with_other_values(daemon, server, reason, again);
-    other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
-}
-
-/// Fails if `pg_wal` is a link to a directory without segments, except in a restored backup. A
-/// start would write into the empty mount point, and the WAL on the disk would be lost.
-pub fn check_wal_is_mounted(server: &Server) -> Result<()> {
-    let (data, wal) = (server.data(), server.data().join("pg_wal"));
-    let Ok(location) = fs::read_link(&wal) else { return Ok(()) };
-    let is_segment = |file: &fs::DirEntry| file.file_name().to_str().is_some_and(is_segment_name);
-    let is_restored =
-        checkpoint::read_label(data)?.is_some() || data.join("recovery.signal").exists();
-    match is_restored || files::entries(&wal)?.iter().any(is_segment) {
-        true => Ok(()),
-        false => Err(Error::NoWalDisk(location)),
-    }
-}
-
-/// If all machines were rolled back, no node knows of the later WAL. The standbys would restore it,
-/// while the primary writes other WAL at the same positions.
-fn demote_if_behind_archive(daemon: &Daemon, server: &Server) -> Result<()> {
-    let has = |name| server.data().join(name).exists();
-    if is_member(daemon)
-        && !(has("standby.signal") || has("recovery.signal"))
-        && let Ok(own) = control_data::read(server)
-        && own.was_primary()
-        && rollback::is_behind_archive(daemon, server, &own)
-    {
-        log::warn!("starting as a standby, because the archive has later WAL of this server");
-        files::replace(&server.data().join("standby.signal"), "")?;
-    }
-    Ok(())
-}
-
-fn launch(daemon: &Daemon, server: &Server, timeout: Duration) -> Result<String> {
-    let settings = &daemon.settings;
-    let log = &settings.server_log;
-    let log_length = server_log::length(log);
-    let mut program = Program::new(&server.program("pg_ctl"))
-        .arg("start")
-        .arg("-D")
-        .arg(&settings.data)
-        .args(["-w", "-s", "-t", &timeout.as_secs().to_string(), "-l"])
-        .arg(log);
-    if let Some(file) = &settings.config_file {
-        program = program.arg("-o").arg(format!("-c config_file='{}'", file.display()));
-        program = debian::configure(program, file);
-    }
-    program = start_options::configure(program, daemon, server);
-    let started = SystemTime::now();
-    let result = program.may_start_services().run(daemon);
-    match (server.postmaster(), result) {
-        (Some(postmaster), Ok(_)) => Ok(format!("process {}", postmaster.pid)),
-        // Recovery may take long, and a standby may wait for WAL.
-        (Some(postmaster), Err(_)) => {
-            Ok(format!("process {} does not accept connections yet", postmaster.pid))
-        }
-        (None, result) => {
-            let messages = server_log::collected_since(&settings.data, started)
-                .unwrap_or_else(|| server_log::logged_since(log, log_length));
-            let reason = match (server_log::fatal_line(&messages), result) {
-                (Some(line), _) => line.to_owned(),
-                (None, Err(error)) => error.to_string(),
-                (None, Ok(_)) => "it ended at once".to_owned(),
-            };
-            Err(Error::StartFailed {
-                lasting: server_log::lasting_cause(&reason),
-                reason,
-                log: log.clone(),
-            })
-        }
-    }
-}
-
-/// Fails if the server would not start again as a member, because of an error in its files.
-pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
-    let settings = &daemon.settings;
-    // The files may be empty, or those of another node.
-    if daemon.state.get().progress.stage != Stage::None {
-        return Err(Error::RepairPending);
-    }
-    check_pgraft_files(daemon)?;
-    // With a full disk, the shutdown ends in a crash. A server that is down may still be started.
-    if server.postmaster().is_some() {
-        check_space(&settings.data)?;
-    }
-    // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
-    if !settings::has_invalid_name(daemon) && !loads_pgraft(settings, server)? && is_member(daemon)
-    {
-        return Err(Error::WithoutPgraft);
-    }
-    next_start::check(settings, server)?;
-    // A server that does not answer may need the restart all the more.
-    let own = Target::local(daemon).ok();
-    let error = own.and_then(|own| next_start::error_in_rules(&own, settings.probe_timeout));
-    error.map_or(Ok(()), |error| Err(Error::BrokenFile(error)))
-}
-
-/// Fails if the file system of this path is full.
-pub fn check_space(path: &Path) -> Result<()> {
-    match Disk::of(path).is_some_and(Disk::is_full) {
-        true => Err(Error::FullDisk(path.to_owned())),
-        false => Ok(()),
-    }
-}
-
-/// Fails if `pgraft.conf` or a file that it names has an error. A reload would ignore them all.
-pub fn check_pgraft_files(daemon: &Daemon) -> Result<()> {
-    Config::load(&daemon.settings.pgraft_config)?.next_security(&daemon.settings.data)?;
-    Ok(())
-}
-
-/// Fails if this is the server of a member and would start without pgraft.
-fn check_libraries(daemon: &Daemon, server: &Server) -> Result<()> {
-    // If the configuration has an error, PostgreSQL reports it.
-    let lacks_pgraft = || loads_pgraft(&daemon.settings, server).is_ok_and(|loads| !loads);
-    match is_member(daemon) && lacks_pgraft() {
-        true => Err(Error::WithoutPgraft),
-        false => Ok(()),
-    }
-}
 
 /// Whether the server may belong to a member, so that it needs pgraft's fence.
 pub fn is_member(daemon: &Daemon) -> bool {
@@ -259,13 +61,10 @@ pub fn drain(pgraft: &Config) {
 
 /// Stops the server and waits until all its processes have ended. Returns what was done.
 pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<String> {
-    stop_with_patience(daemon, server, shutdown, daemon.settings.stop_timeout / 2)
-}
-
-/// A fast shutdown that waits only briefly for standbys and subscribers, which get the rest after
-/// the start.
-pub fn stop_for_restart(daemon: &Daemon, server: &Server) -> Result<String> {
-    stop_with_patience(daemon, server, Shutdown::Fast, SENDERS_TIMEOUT)
+    match shutdown {
+        Shutdown::ForRestart => stop_with_patience(daemon, server, Shutdown::Fast, SENDERS_TIMEOUT),
+        _ => stop_with_patience(daemon, server, shutdown, daemon.settings.stop_timeout / 2),
+    }
 }
 
 /// PostgreSQL would wait for a replication client that hangs until `wal_sender_timeout`, and the
@@ -292,7 +91,7 @@ fn stop_with_patience(
         let fast = (Signal::SIGINT, daemon.settings.stop_timeout, "stopped");
         let immediate = (Signal::SIGQUIT, IMMEDIATE_TIMEOUT, "stopped by an immediate shutdown");
         let attempts: &[_] = match shutdown {
-            Shutdown::Fast | Shutdown::Prompt => &[fast, immediate],
+            Shutdown::Fast | Shutdown::Prompt | Shutdown::ForRestart => &[fast, immediate],
             Shutdown::Immediate => &[immediate],
         };
         let has_ended = || server.postmaster().is_none_or(|now| now.pid != postmaster.pid);
@@ -403,7 +202,7 @@ fn request_shutdown(postmaster: i32, signal: Signal) {
 
 /// After SIGTERM, the archiver completes its command and begins no other.
 fn finish_archiving(postmaster: i32) {
-    let deadline = Instant::now() + unarchived::COMMAND_TIMEOUT;
+    let deadline = Instant::now() + ARCHIVE_TIMEOUT;
     for archiver in children(postmaster).into_iter().filter(|pid| has_title(*pid, "archiver")) {
         send(archiver, Signal::SIGTERM);
         // It may be about to start a command, or to mark a file as archived.
@@ -459,7 +258,7 @@ fn send(pid: i32, signal: Signal) {
 }
 
 /// Waits until the processes of an ended postmaster have ended, and kills those that remain.
-fn end_orphans(daemon: &Daemon, server: &Server) -> Result<()> {
+pub fn end_orphans(daemon: &Daemon, server: &Server) -> Result<()> {
     let all_ended = || server.processes().is_empty();
     let any_stopped = || server.processes().into_iter().any(is_stopped);
     if wait_until(daemon, ORPHANS_TIMEOUT, || all_ended() || any_stopped()) && all_ended() {
@@ -473,42 +272,6 @@ fn end_orphans(daemon: &Daemon, server: &Server) -> Result<()> {
         true => Ok(()),
         false => Err(Error::ProcessesRemain(server.processes())),
     }
-}
-
-/// Removes the lock files of a killed server: `postmaster.pid`, and that of its Unix socket.
-/// PostgreSQL does not start while any process has the pid in them, and pids are reused, above all
-/// after a reboot. The files are stale, because no process of the server remains. They are kept if
-/// the process works in the data directory, or may do so.
-fn remove_stale_lock_files(daemon: &Daemon) -> Result<()> {
-    let pid_file = daemon.settings.data.join("postmaster.pid");
-    // A power cut leaves such a file. A server that is starting fills it at once.
-    let is_blank = || fs::read(&pid_file).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0));
-    if !wait_until(daemon, BLANK_LOCK_TIMEOUT, || !is_blank()) && !daemon.is_exiting() {
-        log::warn!("removing empty lock file \"{}\"", pid_file.display());
-        return files::remove(&pid_file);
-    }
-    let text = fs::read_to_string(&pid_file).unwrap_or_default();
-    let Some(pid) = first_pid(&text).filter(|pid| pid_in_use(*pid)) else { return Ok(()) };
-    if works_in(pid, &daemon.settings.data) {
-        return Err(Error::ForeignProcess { pid, pid_file });
-    }
-    if is_hidden(pid) {
-        // PostgreSQL removes the files itself if the process belongs to another user.
-        return Ok(());
-    }
-    let has_pid = |path: &_| fs::read_to_string(path).is_ok_and(|t| first_pid(&t) == Some(pid));
-    let socket_lock =
-        parse_pid_file(&text).and_then(|postmaster| postmaster.socket_lock(&daemon.settings.data));
-    for path in [Some(pid_file), socket_lock.filter(has_pid)].into_iter().flatten() {
-        log::warn!("removing stale lock file \"{}\"", path.display());
-        files::remove(&path)?;
-    }
-    Ok(())
-}
-
-/// The pid in a lock file of PostgreSQL. That of a server in single-user mode is negative.
-fn first_pid(text: &str) -> Option<i32> {
-    text.lines().next()?.trim().parse::<i32>().ok().map(i32::saturating_abs)
 }
 
 /// Returns false after the timeout, or when ramd exits.

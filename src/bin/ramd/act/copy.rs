@@ -10,14 +10,14 @@ use pgraft::repair::{CopyMethod, Primary, check_backup};
 
 use super::new_directory::{self, OwnSettings};
 use super::old_server;
-use super::own_files::{copy_own, create_dir};
+use super::own_files::copy_own;
 use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
 use super::swap::copy_dir;
 use super::tablespaces::{Layout, mapping};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{remove_tree, rename, replace};
+use crate::base::files::{create_dir, remove_tree, rename, replace};
 use crate::base::program::{Program, last_part};
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::with_label;

@@ -7,18 +7,20 @@ use pgraft::postgresql_conf::parse_line;
 
 use crate::base::program::Program;
 
-/// Adds the variables in `environment` and the options in `pg_ctl.conf` to `pg_ctl start`.
-pub fn configure(mut pg_ctl: Program, config_file: &Path) -> Program {
-    let read = |name| {
-        let bytes = fs::read(config_file.with_file_name(name)).unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
-        let settings = text.lines().filter_map(parse_line);
-        Vec::from_iter(settings.map(|(name, value)| (name.to_owned(), value)))
-    };
-    for (name, value) in read("environment") {
-        pg_ctl = pg_ctl.env(&name, &value);
-    }
-    let options = read("pg_ctl.conf").into_iter().rfind(|(name, _)| name == "pg_ctl_options");
+fn read(config_file: &Path, name: &str) -> Vec<(String, String)> {
+    let bytes = fs::read(config_file.with_file_name(name)).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    text.lines().filter_map(parse_line).map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Adds the variables in `environment`.
+pub fn environment(program: Program, config_file: &Path) -> Program {
+    read(config_file, "environment").iter().fold(program, |it, (name, value)| it.env(name, value))
+}
+
+/// Adds them and the options in `pg_ctl.conf` to `pg_ctl start`.
+pub fn configure(pg_ctl: Program, config_file: &Path) -> Program {
+    let options = read(config_file, "pg_ctl.conf").into_iter().rfind(|it| it.0 == "pg_ctl_options");
     // pg_ctlcluster knows no quotes in them.
-    pg_ctl.args(options.unwrap_or_default().1.split_whitespace())
+    environment(pg_ctl, config_file).args(options.unwrap_or_default().1.split_whitespace())
 }

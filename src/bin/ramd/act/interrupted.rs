@@ -8,6 +8,7 @@ use super::saved_files::{has_ended, own_files_dir, remove_own_files, saved_label
 use super::swap::{copy_dir, finish_replacement, replace_data_directory};
 use super::tablespaces::uses_any;
 use crate::base::error::Result;
+use crate::base::place::Place;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 use crate::model::state::State;
@@ -17,8 +18,10 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     recall_incomplete(settings, state)?;
     let saved = own_files_dir(settings);
     match state.get().progress.stage {
-        // At least the first of the two renames was made.
-        Stage::Replacing if !settings.data.exists() || !copy_dir(settings).exists() => {
+        // The old directory has begun to move.
+        Stage::Replacing
+            if Place::of(&settings.data).is_incomplete() || !copy_dir(settings).exists() =>
+        {
             replace_data_directory(settings, false)?;
             finish_replacement(settings, state)
         }

@@ -1,6 +1,5 @@
-//! Creates a new member (`--join`): copies the primary into an empty data directory, starts the
-//! copy, starts pgraft on it, and adds the node to the cluster. With `follow`, the node founds a
-//! standby site instead. Each step can be repeated after an interruption.
+//! The steps that create a new member (`--join`) from a copy of the primary. With `follow`, the
+//! node founds a standby site instead. Each step can be repeated after an interruption.
 
 use std::iter::once;
 use std::net::UdpSocket;
@@ -8,13 +7,13 @@ use std::time::Duration;
 
 use pgraft::cluster::{Address, StateCopy};
 use pgraft::numbered::Numbered;
+use pgraft::repair::Primary;
+use pgraft::repair::site::addresses::reachable;
 use pgraft::repair::site::{SiteChange, check_pairing};
-use pgraft::repair::{Goal, Primary, Stage};
 use pgraft::shmem::NodeState;
 
-use super::rejoin::{self, Rejoin, replace_by_copy};
 use super::site::change;
-use super::{control, new_directory, settings};
+use super::{new_directory, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::model::state::KnownMember;
@@ -52,33 +51,21 @@ pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
     daemon.state.update(|state| state.joining = Some(member.to_string()))
 }
 
-/// Does the remaining steps. `member` is the PostgreSQL address of any member.
-pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> {
-    let member = Address::parse(member).map_err(|_| Error::JoinAddress(member.to_owned()))?;
-    let member = responding_member(daemon, &member).unwrap_or(member);
-    if daemon.state.get().progress.stage == Stage::Replacing {
-        replace_by_copy(daemon, server)?;
-    }
-    if !server.has_data() {
-        copy(daemon, server, &member)?;
-    }
-    let common = common_settings(daemon, &member)?;
-    let start = || {
-        if server.postmaster().is_none() {
-            settings::adopt(daemon, &common)?;
-        }
-        control::start(daemon, server)
-    };
-    while let Err(error) = start() {
-        // A backup may lack its WAL. Each further copy has another method.
-        if !matches!(error, Error::StartFailed { .. })
-            || daemon.state.get().progress.unproven_methods.is_empty()
-        {
-            return Err(error);
-        }
-        log::warn!("{error}");
-        copy(daemon, server, &member)?;
-    }
+/// The PostgreSQL address of a member that responds, or else of the one that the user has named.
+pub fn member(daemon: &Daemon) -> Result<Address> {
+    let named = daemon.state.get().joining.unwrap_or_default();
+    let named = Address::parse(&named).map_err(|_| Error::JoinAddress(named.clone()))?;
+    Ok(responding_member(daemon, &named).unwrap_or(named))
+}
+
+/// Gives the copy the settings that all nodes have.
+pub fn adopt_settings(daemon: &Daemon, server: &Server, member: &Address) -> Result<()> {
+    let common = common_settings(daemon, member)?;
+    if server.postmaster().is_none() { settings::adopt(daemon, &common) } else { Ok(()) }
+}
+
+/// Starts pgraft on the running copy, and adds the node to the cluster.
+pub fn enter(daemon: &Daemon, server: &Server, member: Address) -> Result<String> {
     check_peers(daemon)?;
     let state = start_pgraft(daemon)?;
     if founds_site(daemon) {
@@ -91,7 +78,7 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
         change(daemon, &OwnServers { addresses: vec![own], lack_logins: false }, &follow, &drop)?;
         // The demotion copies the settings only at its first attempt, which may have been
         // interrupted.
-        settings::inherit(daemon, common)?;
+        settings::inherit(daemon, common_settings(daemon, &member)?)?;
     } else if state != Some(NodeState::Member) {
         let sql = format!(
             "SELECT pgraft_add_node('{}', {})",
@@ -118,13 +105,7 @@ fn founds_site(daemon: &Daemon) -> bool {
     daemon.settings.follow.is_some() && daemon.settings.join.is_none()
 }
 
-fn copy(daemon: &Daemon, server: &Server, member: &Address) -> Result<()> {
-    let (primary, reason) = (find_primary(daemon, member)?, "this node joins the cluster");
-    let request = rejoin::request(&daemon.settings, Goal::Copy);
-    Rejoin::new(daemon, server, Ok(primary), reason).repair(&request).map(drop)
-}
-
-fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
+pub fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     let view = site::ask(daemon, std::slice::from_ref(member));
     if founds_site(daemon) {
         let other = site::ask(daemon, &view?.servers)?;
@@ -142,7 +123,7 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     let known = |row: Row| {
         let mut columns = row.into_iter().flatten();
         let (id, pg_address) = (columns.next()?.parse().ok()?, columns.next()?);
-        let pg_address = site::reachable(Address::parse(&pg_address).ok()?, member).to_string();
+        let pg_address = reachable(Address::parse(&pg_address).ok()?, member).to_string();
         Some(KnownMember { id, pg_address, ..KnownMember::default() })
     };
     let members = rows.into_iter().filter_map(known).collect();

@@ -1,11 +1,12 @@
 //! Changes the server, and the roles of the sites. [`pgraft::repair`] chooses the steps.
 //!
-//! - `reconciler` does one action at a time; `commands` are those that users request
-//! - `control` starts and stops the server, with `settings`, `start_options` and `debian`
+//! - `reconciler` runs the loop; `commands` is its queue
+//! - `start` starts the server, with `next_start`, `settings`, `start_options` and `debian`
+//! - `control` stops it
 //! - `rejoin` executes a repair, with `copy`, `swap`, `standby`, `replaced` and `progress`
 //! - `own_files`, `tablespaces`, `shared_locations`, `slots`, `saved_wal` and `unarchived` keep
 //!   what a repair would destroy
-//! - `inherited` archives what a lost primary has not
+//! - `archiver` archives what a former primary has not
 //! - `interrupted` puts the files in order after ramd was killed in a repair
 //! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
 //! - `join` makes a new member; `config_copy` gives it the configuration of another one
@@ -13,16 +14,17 @@
 //! - `hooks` runs the user's programs, and `stand_in` votes while the server cannot
 
 pub mod archived_timelines;
+pub mod archiver;
 pub mod commands;
 pub mod config_copy;
 pub mod control;
 mod copy;
 mod debian;
 pub mod hooks;
-mod inherited;
 pub mod interrupted;
 pub mod join;
 pub mod new_directory;
+pub mod next_start;
 pub mod old_server;
 mod own_files;
 mod progress;
@@ -37,7 +39,8 @@ pub mod site;
 pub mod slots;
 pub mod stand_in;
 pub mod standby;
+pub mod start;
 mod start_options;
-mod swap;
+pub mod swap;
 pub mod tablespaces;
-pub mod unarchived;
+mod unarchived;

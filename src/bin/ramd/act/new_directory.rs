@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::base::error::Result;
 use crate::base::files;
+use crate::base::place::Place;
 
 /// A file with the settings of this machine, in JSON.
 const SETTINGS: &str = "pgraft.own_settings";
@@ -30,13 +31,12 @@ pub fn own_settings(data: &Path) -> Result<OwnSettings> {
 
 /// Whether the directory is missing, or has nothing but the entries of [`prepare`].
 pub fn is_unused(data: &Path) -> Result<bool> {
-    let is_prepared = |entry: &fs::DirEntry| {
-        entry.file_name() == SETTINGS || (entry.file_name() == WAL && entry.path().is_symlink())
-    };
-    Ok(files::entries(data)?.iter().all(is_prepared))
+    let is_prepared =
+        |it: &PathBuf| it.ends_with(SETTINGS) || (it.ends_with(WAL) && it.is_symlink());
+    Ok(Place::of(data).entries()?.iter().all(is_prepared))
 }
 
-/// Removes the directory if it is unused. Otherwise it stays, which the caller notices.
+/// Removes the directory if it is unused, or empties it if it cannot be removed.
 pub fn remove_if_unused(data: &Path) {
     if is_unused(data).is_ok_and(|is_unused| is_unused) {
         for name in [SETTINGS, WAL] {

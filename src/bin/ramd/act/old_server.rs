@@ -34,7 +34,7 @@ pub fn record_position(daemon: &Daemon, primary: &Primary) -> Result<()> {
 
 /// Cancels the requested copy, and waits until its files are removed.
 pub fn cancel_copy(daemon: &Daemon, timeout: Duration) -> Result<String> {
-    let directory = || daemon.settings.data.metadata().map(|it| it.ino()).ok();
+    let directory = || daemon.settings.data.join("global").metadata().map(|it| it.ino()).ok();
     let before = directory();
     daemon.is_copy_cancelled.store(true, Relaxed);
     match control::wait_until(daemon, timeout, || !daemon.state.get().progress.copy_requested) {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
@@ -14,7 +14,7 @@ use pgraft::sys::effective_uid;
 
 use super::shared_locations::is_of_wal;
 use crate::base::error::{Error, Result};
-use crate::base::files::{read, remove, remove_tree, rename, sync_dir};
+use crate::base::files::{create_dir, read, remove, remove_tree, rename, sync_dir};
 
 /// Larger files are not configuration. They get hard links instead of copies, where possible.
 const OWN_BYTES_MAX: u64 = 1 << 20;
@@ -131,10 +131,6 @@ fn named_files(line: &str) -> Vec<OsString> {
         false => value.split([' ', '\t', ',']).filter_map(|word| word.strip_prefix('@')).collect(),
     };
     paths.into_iter().filter_map(|path| Some(Path::new(path).file_name()?.to_owned())).collect()
-}
-
-pub(super) fn create_dir(dir: &Path) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))
 }
 
 /// Follows links.

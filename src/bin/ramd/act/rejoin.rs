@@ -1,27 +1,31 @@
 //! Executes the steps of a repair, and answers its questions. [`pgraft::repair`] chooses them.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant, SystemTime};
 
 use pgraft::repair::{
-    self, CopyMethod, Facts, Goal, Known, Method, Next, Outcome, Primary, Question, Request,
-    Shutdown, Stage, Step,
+    Cause, CopyMethod, Facts, Fault, Goal, Known, Method, Primary, Question, Request, Shutdown,
+    Stage, Step,
 };
+use pgraft::server::standby_name;
 
 use super::copy::{Copier, sync};
 use super::own_files::{copy_own, release, resolve_links, restore_links, save_own};
 use super::replaced::{Replaced, check_not_needed};
 use super::saved_files::{existing_own_files, label_own_files, own_files_dir, remove_own_files};
 use super::saved_wal::{self, Saved};
-use super::site::watch::remove_later_histories;
+use super::start_options::remove_histories;
 use super::swap::{
-    copy_dir, finish_replacement, remove_failed_copy, remove_old_copies, replace_data_directory,
+    copy_dir, finish_replacement, remove_failed_copy, remove_inner_copies, remove_old_copies,
+    replace_data_directory,
 };
 use super::tablespaces::{Layout, check_source, remove_incomplete};
 use super::{control, shared_locations, slots, standby, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
-use crate::base::files::{is_mount_point, remove, remove_tree};
+use crate::base::files::{remove, remove_tree};
+use crate::base::place::Place;
 use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::{lacks_record, missing_record};
@@ -30,28 +34,28 @@ use crate::observe::server::Server;
 use crate::observe::snapshot::Snapshot;
 use crate::observe::sql::{Target, query};
 use crate::observe::unlogged_changes::check_rewind;
-use crate::observe::{configuration, control_data, primary, recovery, site};
+use crate::observe::{configuration, control_data, histories, primary, recovery, site};
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Enough for an election in which the primary stays.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// pgraft needs much less to create the slot that keeps the WAL for a rewind.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One attempt of a repair or a diagnosis.
+/// The steps that follow one search for the primary.
 pub struct Rejoin<'a> {
     daemon: &'a Daemon,
     server: &'a Server,
-    primary: Known<Primary>,
+    pub primary: Known<Primary>,
     /// For the history.
-    reason: &'a str,
+    pub reason: String,
     /// When the present method began.
     began: Instant,
     replaced: Option<Replaced>,
     /// [`follows`] when the attempt began.
     followed: [bool; 2],
-    /// Failures of `pg_rewind` that count.
-    pub failures: u32,
 }
 
 /// A request with the settings of `ramd.conf`.
@@ -61,7 +65,7 @@ pub fn request(settings: &Settings, goal: Goal) -> Request {
         may_copy: settings.auto_clone,
         methods: settings.copy_methods.clone(),
         from_standby: settings.copy_from_standby,
-        lacks_directory: !settings.data.exists(),
+        lacks_directory: Place::of(&settings.data).is_incomplete(),
         ..Request::default()
     }
 }
@@ -74,37 +78,28 @@ fn follows(daemon: &Daemon, server: &Server, if_unknown: bool) -> [bool; 2] {
 }
 
 impl<'a> Rejoin<'a> {
-    pub fn new(
-        daemon: &'a Daemon,
-        server: &'a Server,
-        primary: Result<Primary>,
-        reason: &'a str,
-    ) -> Rejoin<'a> {
-        let (primary, began) = (primary.map_err(Into::into), Instant::now());
-        let followed = follows(daemon, server, true);
-        Rejoin { daemon, server, primary, reason, began, replaced: None, followed, failures: 0 }
+    pub fn new(daemon: &'a Daemon, server: &'a Server, primary: Known<Primary>) -> Rejoin<'a> {
+        let (followed, began) = (follows(daemon, server, true), Instant::now());
+        Rejoin { daemon, server, primary, reason: String::new(), began, replaced: None, followed }
     }
 
-    /// Does everything except the start of the server.
-    pub fn repair(&mut self, request: &Request) -> Result<Outcome> {
-        let progress = self.daemon.state.get().progress;
-        self.run(|facts| repair::next(request, facts, &progress))
-    }
-
-    pub fn run<T>(&mut self, decide: impl Fn(&Facts) -> Next<T>) -> Result<T> {
-        let facts = Facts::new(self.primary.clone());
-        let result = repair::run(facts, decide, |step, facts| match step {
+    pub fn run(&mut self, step: Step, facts: &mut Facts) {
+        match step {
             Step::Ask(question) => self.answer(question, facts),
             Step::SaveWal => facts.truths.add(self.save_wal()),
+            Step::Stop(shutdown) => {
+                facts.texts.add(control::stop(self.daemon, self.server, shutdown))
+            }
             step => facts.outcomes.add(self.execute(step)),
-        });
-        self.replaced = None;
-        result.map_err(|fault| {
-            if self.daemon.is_exiting() { Error::Exiting } else { Error::Refused(fault) }
-        })
+        }
     }
 
-    fn primary(&self) -> Result<&Primary> {
+    /// Lets the old server confirm commits again.
+    pub fn end_attempt(&mut self) {
+        self.replaced = None;
+    }
+
+    pub fn primary(&self) -> Result<&Primary> {
         self.primary.as_ref().map_err(|fault| Error::Refused(fault.clone()))
     }
 
@@ -125,7 +120,7 @@ impl<'a> Rejoin<'a> {
                 let control = control_data::read(server);
                 return facts.records.add(control.map(|own| missing_record(daemon, server, &own)));
             }
-            Question::CanRename => return facts.outcomes.add(check_rename(data)),
+            Question::CanReplace => return facts.outcomes.add(Place::of(data).check()),
             Question::IsStillPrimary => return facts.outcomes.add(self.check_still_primary()),
             Question::HasData => Ok(server.has_data()),
             Question::LacksControl => control_data::is_damaged(data),
@@ -157,10 +152,15 @@ impl<'a> Rejoin<'a> {
     }
 
     fn execute(&mut self, step: Step) -> Result<()> {
-        let Rejoin { daemon, server, reason, .. } = *self;
+        let (daemon, server, reason) = (self.daemon, self.server, &self.reason.clone());
         let (data, saved) = (server.data(), &own_files_dir(&daemon.settings));
         match step {
-            Step::Ask(_) | Step::SaveWal => unreachable!("{step:?} has another answer"),
+            Step::Turn(_)
+            | Step::Start(_)
+            | Step::FindPrimary(_)
+            | Step::Ask(_)
+            | Step::SaveWal
+            | Step::Stop(_) => unreachable!("{step:?} has another answer"),
             Step::Record(progress) => daemon.state.update(|state| state.progress = progress)?,
             Step::Begin(method) => {
                 // A repair that would be refused later does not stop the server.
@@ -182,7 +182,7 @@ impl<'a> Rejoin<'a> {
             }
             Step::DropLostSlot => standby::drop_lost_slot(daemon, self.primary()?)?,
             Step::Checkpoint => self.primary = Ok(self.checkpoint()?),
-            Step::Stop(shutdown) => drop(control::stop(daemon, server, shutdown)?),
+            Step::KeepWal => self.keep_wal().inspect_err(|error| log::warn!("{error}"))?,
             Step::EnableRestore => drop(standby::enable_restore(daemon, data)?),
             Step::KeepUnarchived => unarchived::keep(daemon, server, self.primary.as_ref().ok())?,
             Step::KeepOwnFiles => {
@@ -204,12 +204,14 @@ impl<'a> Rejoin<'a> {
                 // A table's first file is removed last, so that a later attempt finds the rest.
                 unlogged.iter().rev().try_for_each(|file| remove(file))?;
                 shared_locations::protect(daemon, server, self.primary()?, recovers)?;
+                remove_inner_copies(&daemon.settings)?;
                 release(data, &existing_own_files(&daemon.settings)?)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
                 if daemon.state.get().site.follows {
-                    // pg_rewind does nothing if the server has not replayed the WAL of a drill.
-                    let timeline = control_data::read(server)?.position().timeline;
-                    remove_later_histories(data, timeline, std::time::SystemTime::now())?;
+                    // pg_rewind does nothing if there is only the history of a later timeline.
+                    let own = control_data::read(server)?.position().timeline;
+                    let all = histories::before(data, SystemTime::now()).into_iter().map(|it| it.0);
+                    remove_histories(data, &Vec::from_iter(all.filter(|it| *it > own)))?;
                 }
             }
             Step::Sync => sync(daemon, server, data)?,
@@ -221,6 +223,9 @@ impl<'a> Rejoin<'a> {
             Step::ConfigureAlone => {
                 unarchived::mark_done(daemon, server)?;
                 standby::demote(daemon)?;
+                if daemon.follows_archive.load(Relaxed) {
+                    standby::enable_restore(daemon, data)?;
+                }
             }
             Step::PauseReplication => {
                 self.replaced = Replaced::pause(daemon, server, self.primary()?)?
@@ -235,7 +240,21 @@ impl<'a> Rejoin<'a> {
                 self.replaced = None;
                 replace_by_copy(daemon, server)?;
             }
-            Step::CountFailure => self.failures += 1,
+        }
+        Ok(())
+    }
+
+    fn keep_wal(&self) -> Result<()> {
+        let Rejoin { daemon, server, .. } = *self;
+        let data = server.data();
+        if server.postmaster().is_none() {
+            let control = control_data::read(server)?;
+            if control.needs_crash_recovery() {
+                slots::keep_from(data, control.redo_lsn.0)?;
+            }
+        } else if server.is_standby().is_ok_and(|is_standby| !is_standby) {
+            let slot = data.join("pg_replslot").join(standby_name(daemon.pgraft.node_id));
+            control::wait_until(daemon, SLOT_TIMEOUT, || slot.exists());
         }
         Ok(())
     }
@@ -272,7 +291,7 @@ impl<'a> Rejoin<'a> {
 
     /// Returns whether it is certain that nothing is lost. Fails if commits may remain unsaved.
     fn save_wal(&self) -> Result<bool> {
-        let Rejoin { daemon, server, reason, .. } = *self;
+        let (daemon, server, reason) = (self.daemon, self.server, &self.reason.clone());
         // A copy keeps the old directory of a server whose control file is damaged.
         if daemon.settings.saved_wal_bytes == 0
             || !server.has_data()
@@ -345,7 +364,12 @@ impl<'a> Rejoin<'a> {
         }
         let rewound = program.arg("--progress").args(more).run(self.daemon);
         self.daemon.set_progress(String::new());
-        rewound.map(drop)
+        rewound.map(drop).map_err(|error| match &error {
+            Error::ProgramFailed { output, .. } if is_lasting(output) => {
+                Error::Refused(Fault::of(Cause::Lasting, error.to_string()))
+            }
+            _ => error,
+        })
     }
 
     fn copy(&self, method: &CopyMethod, source: Option<u32>, is_last: bool) -> Result<()> {
@@ -366,13 +390,28 @@ impl<'a> Rejoin<'a> {
     }
 }
 
-fn check_rename(data: &Path) -> Result<()> {
-    if is_mount_point(data) { Err(Error::MountPoint(data.to_owned())) } else { Ok(()) }
+/// Whether `pg_rewind` has met files that it cannot handle: a socket, a link, a file of another
+/// user, a name in another encoding, or missing or too short WAL. It runs untranslated, and any
+/// other error only costs further attempts.
+fn is_lasting(output: &str) -> bool {
+    const CAUSES: [&str; 6] = [
+        "No such device or address",
+        "regular file",
+        "of different type",
+        "Permission denied",
+        "invalid record length",
+        "invalid byte sequence",
+    ];
+    let text = output.split_once("pg_rewind: error:").unwrap_or_default().1;
+    // If `restore_command` is set, the error is "could not restore file". That is worth another
+    // attempt, because the archive may be unavailable only for a moment.
+    (text.contains("could not open file") && text.contains("previous WAL record"))
+        || CAUSES.iter().any(|cause| text.contains(cause))
 }
 
 /// Fails if a copy would be refused before it begins.
 pub fn check_copy(daemon: &Daemon, snapshot: &Snapshot) -> Result<()> {
-    check_rename(&daemon.settings.data)?;
+    Place::of(&daemon.settings.data).check()?;
     let primary = PrimarySearch::default().find(daemon, Some(snapshot))?;
     if !daemon.state.get().site.follows {
         check_not_needed(daemon, &primary)?;
@@ -382,7 +421,7 @@ pub fn check_copy(daemon: &Daemon, snapshot: &Snapshot) -> Result<()> {
 }
 
 /// Replaces the data directory by the complete copy.
-pub fn replace_by_copy(daemon: &Daemon, server: &Server) -> Result<()> {
+fn replace_by_copy(daemon: &Daemon, server: &Server) -> Result<()> {
     control::stop(daemon, server, Shutdown::Fast)?;
     let settings = &daemon.settings;
     super::new_directory::remove_if_unused(&settings.data);
@@ -393,4 +432,21 @@ pub fn replace_by_copy(daemon: &Daemon, server: &Server) -> Result<()> {
         log::warn!("{error}");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_rewind_is_repeated_only_if_its_error_may_pass() {
+        for (error, expected) in [
+            ("could not open file \"pg_wal/000000010000000000000001\": No such file", true),
+            ("could not restore file \"000000010000000000000001\" from archive", false),
+            ("file \"notes\" is of different type in source and target", true),
+        ] {
+            let output = format!(
+                "pg_rewind: error: {error}; pg_rewind: error: could not find previous WAL record"
+            );
+            assert_eq!(super::is_lasting(&output), expected, "{error}");
+        }
+    }
 }

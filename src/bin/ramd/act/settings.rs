@@ -130,42 +130,53 @@ pub fn apply_delay(daemon: &Daemon) -> Result<()> {
     Ok(files(daemon).write(&[change].into())?)
 }
 
-/// Repeats a failed start with the last values that have worked. If no value is unproven, it uses
-/// those in the Raft log. Returns `None` if there are no other values, or if they do not help.
-pub fn start_with_other_values(
-    daemon: &Daemon,
-    server: &Server,
-    reason: &str,
-    start: impl FnOnce() -> Result<String>,
-) -> Result<Option<String>> {
-    let mut files = files(daemon);
-    let before = files.ledger()?;
-    for (name, setting) in
-        AUTH_FILES.into_iter().filter(|(name, _)| before.proven.contains_key(*name))
-    {
-        files
-            .auth_files
-            .push((name, configuration::value(&daemon.settings, server, setting)?.into()));
-    }
-    let (present, mut ledger) = (files.present()?, before.clone());
-    let wanted = wanted(daemon, &before, &present);
-    let is_new = |name: &&String| !before.undoes(name, present.get(*name));
-    let why = crate::observe::server_log::without_prefix(reason);
-    match before.proven.keys().filter(is_new).collect::<Vec<_>>() {
-        names if names.is_empty() => ledger.failed.clear(),
-        names => ledger.fail(names, &present, &format!("it did not start: {why}")),
-    }
-    if ledger == before && ledger.changes(&wanted, &present).keys().all(|name| is_auth_file(name)) {
-        return Ok(None);
-    }
-    let problems = ledger.problems();
-    write(&files, ledger, &wanted)?;
-    match start() {
-        Ok(done) => Ok(Some([done].into_iter().chain(problems).collect::<Vec<_>>().join("; "))),
-        Err(_) => {
-            let ledger = Ledger { failed: before.failed, ..files.ledger()? };
-            write(&files, ledger, &wanted).map(|()| None)
+/// The values with which a failed start is repeated.
+pub struct OtherValues {
+    /// What was taken back, as the end of a sentence.
+    pub taken_back: String,
+    files: SettingFiles,
+    before: Ledger,
+    wanted: SettingValues,
+}
+
+impl OtherValues {
+    /// Writes the last values that have worked. If no value is unproven, it uses those in the Raft
+    /// log. `None`: there are no other values. `why` is the error of the start.
+    pub fn write(daemon: &Daemon, server: &Server, why: &str) -> Result<Option<OtherValues>> {
+        let mut files = files(daemon);
+        let before = files.ledger()?;
+        for (name, setting) in
+            AUTH_FILES.into_iter().filter(|(name, _)| before.proven.contains_key(*name))
+        {
+            files
+                .auth_files
+                .push((name, configuration::value(&daemon.settings, server, setting)?.into()));
         }
+        let (present, mut ledger) = (files.present()?, before.clone());
+        let wanted = wanted(daemon, &before, &present);
+        let is_new = |name: &&String| !before.undoes(name, present.get(*name));
+
+        match before.proven.keys().filter(is_new).collect::<Vec<_>>() {
+            names if names.is_empty() => ledger.failed.clear(),
+            names => ledger.fail(names, &present, &format!("it did not start: {why}")),
+        }
+        if ledger == before
+            && ledger.changes(&wanted, &present).keys().all(|name| is_auth_file(name))
+        {
+            return Ok(None);
+        }
+        let taken_back = ledger.problems().iter().map(|problem| format!("; {problem}")).collect();
+        write(&files, ledger, &wanted)?;
+        Ok(Some(OtherValues { taken_back, files, before, wanted }))
+    }
+
+    /// They have not helped.
+    pub fn undo(self) -> Result<()> {
+        write(
+            &self.files,
+            Ledger { failed: self.before.failed, ..self.files.ledger()? },
+            &self.wanted,
+        )
     }
 }
 

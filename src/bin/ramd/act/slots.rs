@@ -66,6 +66,20 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Lets the slots of the members on a crashed primary keep the WAL from its last checkpoint on.
+pub fn keep_from(data: &Path, redo_lsn: u64) -> Result<()> {
+    for entry in entries(&data.join("pg_replslot"))? {
+        let file = entry.path().join("state");
+        if slot_owner(&entry.file_name().to_string_lossy()).is_some()
+            && let Some(state) =
+                read(&file)?.filter(|it| is_intact(it) && restart_lsn(it) > redo_lsn)
+        {
+            replace(&file, moved(state, redo_lsn))?;
+        }
+    }
+    Ok(())
+}
+
 /// Keeps a standby with logical slots from synchronizing them until pgraft has seen it follow its
 /// primary. A primary that was restored meanwhile has no slots, and PostgreSQL would drop the
 /// copies as soon as it starts, although the restore can still be given up.
@@ -139,6 +153,10 @@ fn restart_lsn(state: &[u8]) -> u64 {
 /// of its client, which a standby would report to the primary for ever.
 fn adapted(mut state: Vec<u8>, lsn: u64) -> Vec<u8> {
     state[XMINS].fill(0);
+    moved(state, lsn)
+}
+
+fn moved(mut state: Vec<u8>, lsn: u64) -> Vec<u8> {
     state[RESTART_LSN].copy_from_slice(&lsn.to_ne_bytes());
     let new = checksum(&state);
     state[CHECKSUM].copy_from_slice(&new);

@@ -1,6 +1,5 @@
-//! Replaces the data directory by a complete copy, with two renames. Each step can be repeated
-//! after an interruption. The previous data directory is kept, unless it is itself a copy that
-//! never worked. If the data directory is a symbolic link, its target is replaced.
+//! Replaces the data directory by a complete copy. Each step can be repeated after an interruption.
+//! The previous data directory is kept, unless it is itself a copy that never worked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,8 +10,8 @@ use super::saved_files::remove_own_files;
 use super::tablespaces::{remove_data_directory, set_aside};
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, Result};
-use crate::base::files::{link_target, rename};
-use crate::base::settings::{Settings, beside};
+use crate::base::place::Place;
+use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 
 /// Previous data directories have this suffix and the Unix time.
@@ -20,40 +19,40 @@ const OLD: &str = "old-";
 
 /// Where a copy is made.
 pub fn copy_dir(settings: &Settings) -> PathBuf {
-    beside(&link_target(&settings.data), "ramd-clone")
+    Place::of(&settings.data).other("ramd-clone")
 }
 
 /// Where a copy that never worked is moved before it is removed.
 fn failed_dir(settings: &Settings) -> PathBuf {
-    beside(&link_target(&settings.data), "ramd-failed")
+    Place::of(&settings.data).other("ramd-failed")
+}
+
+/// Where a data directory is kept that is replaced now.
+pub fn old_dir(place: &Place) -> PathBuf {
+    place.other(&format!("{OLD}{}", unix_ms() / 1000))
 }
 
 /// Moves the complete copy to the place of the data directory, on which no server runs. `untested`:
 /// the present data directory is a copy that never worked.
 pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()> {
-    let (data, copy) = (link_target(&settings.data), copy_dir(settings));
-    if !copy.exists() {
-        // The second rename was made before an interruption.
-        return Ok(());
-    }
-    if settings.data.exists() {
+    let (place, copy) = (Place::of(&settings.data), copy_dir(settings));
+    if copy.exists() {
         // A server that was promoted on the copy may have written data that no other server has.
         let has_failed = untested && settings.data.join("standby.signal").exists();
-        let old = match has_failed {
-            true => failed_dir(settings),
-            false => beside(&data, &format!("{OLD}{}", unix_ms() / 1000)),
-        };
+        let old = if has_failed { failed_dir(settings) } else { old_dir(&place) };
         if has_failed {
             remove_data_directory(&old, &settings.data)?;
         }
-        if old.exists() {
-            return Err(Error::Exists(old));
+        if !place.is_incomplete() {
+            if old.exists() {
+                return Err(Error::Exists(old));
+            }
+            set_aside(&settings.data, &copy).unwrap_or_else(|error| log::warn!("{error}"));
+            log::info!("the previous data directory is now \"{}\"", old.display());
         }
-        set_aside(&settings.data, &copy).unwrap_or_else(|error| log::warn!("{error}"));
-        rename(&data, &old)?;
-        log::info!("the previous data directory is now \"{}\"", old.display());
+        place.move_out(&old)?;
     }
-    rename(&copy, &data)
+    place.move_in(&copy)
 }
 
 /// Records that the copy has replaced the data directory.
@@ -73,17 +72,28 @@ pub fn remove_failed_copy(settings: &Settings) -> Result<()> {
 
 /// Removes unfinished and failed copies, and all previous data directories but the newest.
 pub fn remove_old_copies(settings: &Settings) -> Result<()> {
-    let mut old = previous_directories(&link_target(&settings.data));
+    let mut old = previous_directories(&settings.data);
     old.pop();
     old.extend([failed_dir(settings), copy_dir(settings)]);
     old.iter().try_for_each(|dir| remove_data_directory(dir, &settings.data))
 }
 
+/// `pg_rewind` would remove the previous data directories that are in this one, but not their
+/// tablespaces and WAL.
+pub fn remove_inner_copies(settings: &Settings) -> Result<()> {
+    let old = previous_directories(&settings.data);
+    let mut inner = old.iter().filter(|_| Place::of(&settings.data).is_fixed);
+    inner.try_for_each(|dir| remove_data_directory(dir, &settings.data))
+}
+
 /// The previous data directories, oldest first.
 fn previous_directories(data: &Path) -> Vec<PathBuf> {
-    let (Some(parent), Some(name)) = (data.parent(), data.file_name()) else { return Vec::new() };
-    let prefix = format!("{}.{OLD}", name.to_string_lossy());
-    let time = |name: &str| name.strip_prefix(&prefix).and_then(|time| time.parse::<u64>().ok());
+    let pattern = Place::of(data).other(OLD);
+    let (Some(parent), Some(name)) = (pattern.parent(), pattern.file_name()) else {
+        return Vec::new();
+    };
+    let prefix = name.to_string_lossy();
+    let time = |name: &str| name.strip_prefix(&*prefix).and_then(|time| time.parse::<u64>().ok());
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let mut found: Vec<(u64, PathBuf)> = entries
         .filter_map(|entry| Some((time(entry.file_name().to_str()?)?, entry.path())))
@@ -95,7 +105,7 @@ fn previous_directories(data: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::files::remove_tree;
+    use crate::base::files::{remove_tree, rename};
 
     #[test]
     fn only_copies_that_never_worked_are_not_kept() {

@@ -14,12 +14,12 @@ use pgraft::node::host::tables::{is_version_directory, with_tables};
 use pgraft::repair::Primary;
 use pgraft::wal_files::is_segment_name;
 
-use super::own_files::create_dir;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{
-    entries, inner_links, is_within, link_target, read, remove, remove_tree, rename, sync_dir,
+    create_dir, entries, inner_links, is_within, link_target, read, remove, remove_tree, rename,
+    sync_dir,
 };
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;

@@ -45,7 +45,7 @@ use crate::base::authority::Purpose;
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 use crate::base::threads;
-use crate::changes::{Operator, schedule};
+use crate::changes::Operator;
 use crate::inventory::{Collector, followers};
 use crate::report::checks::{Check, Query, route};
 use crate::report::status::Reason;
@@ -105,8 +105,7 @@ impl Listener {
 }
 
 pub fn start(operator: Arc<Operator>, listener: Listener) -> Result<Server> {
-    let (planner, watched) = (operator.clone(), operator.clone());
-    threads::spawn("ramd schedule", move || schedule::run(&planner))?;
+    let watched = operator.clone();
     threads::spawn("ramd followers", move || followers::run(&watched))?;
     let api = Api {
         operator,

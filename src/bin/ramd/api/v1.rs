@@ -7,9 +7,9 @@ use super::{Api, changes, envelope, node, watch, withheld};
 use crate::base::api_client::Access;
 use crate::base::clock::iso8601;
 use crate::changes::recovery;
-use crate::inventory::{VIEW_PATH, doctor, rounds, settings};
-use crate::model::answer::{ApiError, Events, Log, Moments, OneOperation, TimedEvent};
-use crate::model::change::{Change, Command, DRAIN_PATH, Empty, ROUTES, parse_body};
+use crate::inventory::{VIEW_PATH, doctor, rolling, rounds, settings};
+use crate::model::answer::{ApiError, Events, LastRestart, Log, Moments, OneOperation, TimedEvent};
+use crate::model::change::{Change, Command, DRAIN_PATH, Empty, RESTART_PATH, ROUTES, parse_body};
 use crate::model::checks;
 use crate::model::event::Event;
 use crate::model::member::Role;
@@ -114,6 +114,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ),
         (checks::PATH, Read(|api, _| envelope::json(200, rounds::readiness(api)))),
         ("/api/v1/watch", Read(watch::answer)),
+        (RESTART_PATH, ReadSecret(restart)),
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),
         ("/api/v1/doctor", ReadSecret(examine)),
@@ -132,6 +133,17 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ["operations", _] => ("/api/v1/operations/{id}", ReadDetails(operation)),
         _ => reads.into_iter().chain(changes).find(|(known, _)| *known == path)?,
     })
+}
+
+fn restart(api: &Api, _: &Request) -> Response {
+    match rolling::read(api, false) {
+        Ok(stored) => envelope::answer(
+            200,
+            "the last rolling restart",
+            LastRestart { restart: stored.record },
+        ),
+        Err(error) => error.response(),
+    }
 }
 
 /// The health of this node.

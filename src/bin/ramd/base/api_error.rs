@@ -1,5 +1,7 @@
 //! What an error of ramd or of a server means for the client of the API.
 
+use pgraft::repair::Cause;
+
 use super::error::{Error, SqlError};
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 
@@ -12,12 +14,12 @@ const FORBIDDEN_HINT: &str =
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> ApiError {
-        let (status, reason) = match &error {
-            Error::ServerDown | Error::NotListening => (503, "no_server"),
-            Error::Exiting => (503, "exiting"),
-            Error::System { .. } => (503, "busy"),
-            Error::TooManyCommands => (409, "busy"),
-            Error::CommandTimeout => (504, OUTCOME_UNKNOWN),
+        let (status, reason) = match (&error, error.cause()) {
+            (Error::TooManyCommands, _) => (409, "busy"),
+            (Error::CommandTimeout, _) => (504, OUTCOME_UNKNOWN),
+            (_, Cause::ServerDown) => (503, "no_server"),
+            (_, Cause::Exiting) => (503, "exiting"),
+            (_, Cause::Busy) => (503, "busy"),
             _ => (409, "failed"),
         };
         ApiError::new(status, reason, error.to_string()).hint(&error.hint())

@@ -1,18 +1,20 @@
 //! What all threads of the daemon share: settings, persistent state, history, and the current
 //! activity. Cheap to clone.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use pgraft::cluster::Version;
 use pgraft::config::Config;
 use pgraft::protection::Protection;
+use pgraft::repair::{Cause, Fault};
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::StatusPage;
 
 use super::clock::unix_ms;
-use super::error::{Error, Result};
+use super::error::Result;
 use super::history::History;
 use super::lock::lock_data_directory;
 use super::pgraft_conf::PgraftConf;
@@ -20,6 +22,7 @@ use super::settings::Settings;
 use super::state_file::StateFile;
 use super::threads;
 use crate::model::cluster::SiteLink;
+use crate::model::member::Trouble;
 use crate::model::reporter::Activity;
 
 #[derive(Clone, Debug)]
@@ -94,9 +97,11 @@ impl Daemon {
 
     /// Locks the data directory if it exists. Must be repeated after it was replaced.
     pub fn lock_data_directory(&self) -> Result<()> {
-        if self.settings.data.exists() {
-            let lock = lock_data_directory(&self.settings.data)?;
-            *threads::lock(&self.data_lock) = Some(lock);
+        let mut held = threads::lock(&self.data_lock);
+        let inode = |meta: std::io::Result<Metadata>| meta.ok().map(|it| (it.dev(), it.ino()));
+        let present = inode(self.settings.data.metadata());
+        if present.is_some() && present != held.as_ref().and_then(|it| inode(it.metadata())) {
+            *held = Some(lock_data_directory(&self.settings.data)?);
         }
         Ok(())
     }
@@ -122,16 +127,23 @@ impl Daemon {
         self.lock_activity().progress = progress;
     }
 
-    /// Publishes the outcome of an action.
-    pub fn set_last_error<T>(&self, result: &Result<T>) {
-        let error = result.as_ref().err().map(|error| match error {
-            // Everybody can read this, and the reason may quote a value.
-            Error::SettingsTakenBack(_) => format!("a change of settings {TAKEN_BACK}"),
-            error => error.to_string(),
-        });
+    /// Publishes the error of the last action.
+    pub fn set_last_error(&self, error: Option<&Fault>) {
         let mut activity = self.lock_activity();
-        activity.last_error = error.unwrap_or_default();
-        activity.trouble = result.as_ref().err().map(Error::trouble);
+        activity.last_error = error.map_or(String::new(), |error| match error.cause {
+            // Everybody can read this, and the reason may quote a value.
+            Cause::SettingsTakenBack => format!("a change of settings {TAKEN_BACK}"),
+            _ => error.message.clone(),
+        });
+        activity.trouble = error.map(|error| match error.cause {
+            Cause::NoData => Trouble::NoData,
+            Cause::NoWalDisk => Trouble::NoWalDisk,
+            Cause::FailedStart => Trouble::FailedStart,
+            Cause::LostData => Trouble::LostData,
+            Cause::Unsaved => Trouble::UnsavedCommits,
+            Cause::AfterPromotion => Trouble::LaterCommits,
+            _ => Trouble::Other,
+        });
     }
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {

@@ -7,11 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use crate::model::checks::LoginFailure;
-use crate::model::member::Trouble;
 use pgraft::config::{ConfigError, Problem};
 use pgraft::conninfo::ConninfoError;
-use pgraft::repair::Fault;
-use pgraft::repair::Kept;
+use pgraft::repair::{Cause, Fault};
 use pgraft::storage::StorageError;
 use pgraft::sys::libpq::LoadError;
 use pgraft::tls::TlsError;
@@ -123,17 +121,19 @@ pub enum Error {
     WithoutPgraft,
     #[error("the server would not start because of {0}")]
     BrokenFile(String),
+    #[error("the server would not start: {0}")]
+    RehearsalFailed(String),
     #[error("the file system of {0:?} is full")]
     FullDisk(PathBuf),
     #[error("the server did not start: {reason}; see {log:?}")]
     StartFailed {
         reason: String,
-        /// The cause in `reason`, if only a new copy of the primary can remove it.
-        lasting: Option<&'static str>,
+        /// Only a new copy of the primary can remove the cause.
+        has_lost_data: bool,
         log: PathBuf,
     },
-    #[error("its replay has failed: {0}")]
-    ReplayFailed(String),
+    #[error("the server was changed meanwhile")]
+    Outdated,
     /// The settings of the cluster could not be changed.
     #[error("{0}")]
     Settings(String),
@@ -177,7 +177,7 @@ pub enum Error {
     Refused(Fault),
     #[error("the copy cannot be used: {0}")]
     UnusableCopy(&'static str),
-    #[error("{0:?} is a mount point, so a new copy cannot replace it")]
+    #[error("{0:?} is a mount point, so a new copy cannot take its place")]
     MountPoint(PathBuf),
     #[error("commits wait for this standby, because too few others keep up with the primary")]
     NeededByCommits,
@@ -191,7 +191,7 @@ pub enum Error {
     NotArchived(String),
     #[error("{0:?} already exists")]
     Exists(PathBuf),
-    #[error("{prefix}: {0:?}", prefix = pgraft::repair::INNER_LINK)]
+    #[error("pg_rewind fails on a link that leads into the data directory: {0:?}")]
     InnerLink(PathBuf),
     #[error(
         "node {node} has lost the contents of tablespace {name:?}, so it cannot be copied; see \
@@ -200,11 +200,11 @@ pub enum Error {
     SourceLacksTablespace { node: u32, name: String },
     #[error("{}", pgraft::server::COPIED_DATABASE)]
     CopiedDatabase,
-    #[error("{prefix}: {0}", prefix = pgraft::repair::UNLOGGED_CHANGES)]
+    #[error("pg_rewind might not undo all changes: {0}")]
     UnloggedChanges(&'static str),
-    #[error("{}", pgraft::repair::LACKS_CHECKSUMS)]
+    #[error("this server lacks the data checksums that its source has")]
     LacksChecksums,
-    #[error("{prefix} {0:?}", prefix = pgraft::repair::SHARED_LOCATION)]
+    #[error("pg_rewind might overwrite files in the new tablespace location {0:?}")]
     SharedLocation(PathBuf),
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
@@ -294,19 +294,25 @@ pub enum NotPrimary {
 }
 
 impl Error {
-    /// What this error of an action means for the server.
-    pub fn trouble(&self) -> Trouble {
+    /// What a decision may conclude from this error.
+    pub fn cause(&self) -> Cause {
         match self {
-            Error::NoDataDirectory(_) => Trouble::NoData,
-            Error::NoWalDisk(_) => Trouble::NoWalDisk,
-            Error::StartFailed { lasting: None, .. } => Trouble::FailedStart,
-            Error::StartFailed { .. } => Trouble::LostData,
-            Error::Unsaved { .. } => Trouble::UnsavedCommits,
-            Error::Refused(Fault { keeps: Some(Kept::Unsaved), .. }) => Trouble::UnsavedCommits,
-            Error::Refused(Fault { keeps: Some(Kept::AfterPromotion), .. }) => {
-                Trouble::LaterCommits
-            }
-            _ => Trouble::Other,
+            Error::Refused(fault) => fault.cause,
+            Error::NoDataDirectory(_) => Cause::NoData,
+            Error::NoWalDisk(_) => Cause::NoWalDisk,
+            Error::StartFailed { has_lost_data: false, .. } => Cause::FailedStart,
+            Error::StartFailed { .. } => Cause::LostData,
+            Error::SettingsTakenBack(_) => Cause::SettingsTakenBack,
+            Error::Unsaved { .. } => Cause::Unsaved,
+            Error::ServerDown | Error::NotListening => Cause::ServerDown,
+            Error::System { .. } | Error::Outdated => Cause::Busy,
+            Error::Exiting => Cause::Exiting,
+            Error::CopiedDatabase
+            | Error::InnerLink(_)
+            | Error::LacksChecksums
+            | Error::SharedLocation(_)
+            | Error::UnloggedChanges(_) => Cause::Lasting,
+            _ => Cause::Other,
         }
     }
 
@@ -375,7 +381,7 @@ impl Error {
             }
             Error::FullDisk(_) => "First enlarge it, or free some space.",
             Error::CommandTimeout => "GET /api/v1/history will show its outcome.",
-            Error::MountPoint(_) => "Use a subdirectory of the mount point as the data directory.",
+            Error::MountPoint(_) => "Mount that disk outside the data directory, and link to it.",
             _ => "",
         };
         hint.to_owned()
@@ -392,8 +398,7 @@ impl Error {
 
 impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
-        let keeps = (error.trouble() == Trouble::UnsavedCommits).then_some(Kept::Unsaved);
-        Fault { message: error.to_string(), hint: error.hint(), keeps }
+        Fault { message: error.to_string(), hint: error.hint(), cause: error.cause() }
     }
 }
 

@@ -1,9 +1,9 @@
 //! Reads files that may be missing, and changes files durably.
 
-use std::fs::{self, DirEntry, File};
+use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io;
 use std::iter::successors;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use pgraft::storage::replace_data_file;
@@ -85,11 +85,17 @@ pub fn inner_links(data: &Path) -> Vec<PathBuf> {
     links.filter(|link| link.is_symlink() && is_within(data, &link_target(link))).collect()
 }
 
-/// A mount point cannot be renamed.
+/// A mount point cannot be renamed. A bind mount may have the device of its parent.
 pub fn is_mount_point(dir: &Path) -> bool {
-    let dir = &link_target(dir);
-    let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
-    device(dir).zip(dir.parent().and_then(device)).is_some_and(|(own, parent)| own != parent)
+    let Ok(dir) = dir.canonicalize() else { return false };
+    let escaped = dir.to_string_lossy().replace('\\', "\\134").replace(' ', "\\040");
+    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    String::from_utf8_lossy(&mounts).lines().any(|line| line.split(' ').nth(4) == Some(&escaped))
+}
+
+/// Creates a private directory with its parents, unless it exists.
+pub fn create_dir(dir: &Path) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))
 }
 
 /// Makes changes of a directory durable.

@@ -14,6 +14,7 @@ pub mod key;
 pub mod lock;
 pub mod logging;
 pub mod pgraft_conf;
+pub mod place;
 mod process_group;
 pub mod program;
 pub mod secrets;

@@ -19,8 +19,8 @@ pub struct StateFile {
 }
 
 impl StateFile {
-    /// Reads the file. A missing file is an empty state. An unreadable file is an error, because it
-    /// may say that the data directory must not be used.
+    /// Reads the file. A missing or blank file is an empty state. An unreadable file is an error,
+    /// because it may say that the data directory must not be used.
     pub fn open(state_dir: &Path) -> Result<StateFile> {
         let path = state_dir.join("state.json");
         // The name of the file before pgraft 1.0.
@@ -30,6 +30,11 @@ impl StateFile {
         }
         let hint = "If the file is damaged, remove it. If ramd was rewinding the server, also move \
                     the data directory away, and run `pgraftctl reinit`.";
+        // A power cut may leave this.
+        let is_blank = files::read(&path)?.is_some_and(|bytes| bytes.iter().all(|it| *it == 0));
+        if is_blank {
+            files::remove(&path)?;
+        }
         let state = files::read_json(&path)
             .map_err(|error| Error::Refused((error.to_string(), hint).into()))?;
         Ok(StateFile { state: Mutex::new(state), path })
@@ -87,7 +92,11 @@ mod tests {
         assert_eq!(open().unwrap().get().progress.stage, Stage::Rewinding);
         write("{\"paused\": true, \"field_of_a_later_version\": 1}");
         assert!(open().unwrap().get().paused);
-        for unreadable in ["{\"repair\": \"unknown\"}", ""] {
+        for blank in ["", "\0\0\0"] {
+            write(blank);
+            assert_eq!(open().unwrap().get(), State::default());
+        }
+        for unreadable in ["{\"repair\": \"unknown\"}", "{"] {
             write(unreadable);
             assert!(open().unwrap_err().hint().contains("remove it"));
         }

@@ -8,18 +8,16 @@ use pgraft::cluster::{Address, AdminRequest, FailureKind, PgRole};
 use pgraft::node::host::local;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
-use pgraft::sys::now_boottime_ns;
 
 use super::operations::{Outcome, Running};
-use super::schedule::update_schedule;
-use super::{Operator, POLL_INTERVAL, SQL_TIMEOUT, recovery, settings};
-use crate::act::control::LAST_CHECKPOINT;
+use super::{COMMAND_TIMEOUT, Operator, POLL_INTERVAL, SQL_TIMEOUT, recovery, settings};
 use crate::act::{config_copy, old_server, site};
 use crate::base::api_error::{UNKNOWN_HINT, api_error};
 use crate::base::error::SqlError;
 use crate::base::threads;
+use crate::inventory::rolling;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
-use crate::model::change::{Change, Command, Whole};
+use crate::model::change::{Change, Whole};
 use crate::model::member::State;
 use crate::observe::page::{Page, name_or_id};
 use crate::observe::sql::{Row, Target, first_value, query};
@@ -35,10 +33,6 @@ const SETBACKS_MAX: u32 = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For the election of another Raft leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a stop and a start of the server.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
-/// For a new copy of the primary.
-const COPY_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A standby with less to replay is not the reason for a canceled switchover.
 const BEHIND_MS: u32 = 200;
 
@@ -58,18 +52,22 @@ pub fn execute(
         Executor::Removal(node, changes) => settings::remove(operator, *node, changes),
         // The reconciler records its actions itself.
         Executor::Reconciler(command) => {
-            return send_command(operator, *command, requester, operation);
+            return operator.command(*command, requester, operation);
         }
-        Executor::Schedule(change) => update_schedule(operator, |state| {
+        Executor::Schedule(change) => operator.update_schedule(|state| {
             (state.scheduled, state.scheduled_losses) =
                 (vec![change.clone()], plan.destroys.clone())
         }),
         Executor::Site(change, servers) => change_site(operator, change, servers, operation),
         Executor::Recover(part) => recovery::execute(operator, part, requester, operation),
         Executor::CopyConfig(from) => {
-            config_copy::member::execute(&operator.daemon, from).map_err(ApiError::from)
+            let (daemon, from) = (operator.daemon.clone(), from.clone());
+            let copied = operator.edit(move || config_copy::member::execute(&daemon, &from));
+            copied.map(|()| "done".to_owned())
         }
-        Executor::Cancel => update_schedule(operator, |state| state.scheduled.clear()),
+        Executor::Cancel => operator.update_schedule(|state| state.scheduled.clear()),
+        Executor::RestartAll(record) => rolling::begin(operator, record),
+        Executor::CancelRestart => rolling::cancel(operator),
         Executor::CancelCopy => {
             old_server::cancel_copy(&operator.daemon, COMMAND_TIMEOUT).map_err(ApiError::from)
         }
@@ -116,29 +114,10 @@ fn change_site(
     operation: &Running,
 ) -> Outcome {
     let done = site::change(&operator.daemon, servers, change, &|step| operation.add_step(step))?;
-    if matches!(change, SiteChange::Promote { .. }) {
+    if matches!(change, SiteChange::Promote { .. } | SiteChange::Drill) {
         Progress { operator, operation, page: None, replaced: None }.wait_for_primary(0, None)?;
     }
     Ok(done)
-}
-
-pub fn send_command(
-    operator: &Operator,
-    command: Command,
-    requester: &str,
-    operation: &Running,
-) -> Outcome {
-    let timeout = if command == Command::Reinit { COPY_TIMEOUT } else { COMMAND_TIMEOUT };
-    let meanwhile = || {
-        let progress = operator.daemon.activity().progress;
-        let is_working = progress == LAST_CHECKPOINT;
-        operation.set_progress(progress);
-        is_working
-    };
-    let result = operator.commands.execute(command, requester, timeout, meanwhile);
-    // The next request must see the effect.
-    operator.monitor.wait_for_snapshot_after(now_boottime_ns());
-    Ok(result?)
 }
 
 /// `None` if the address of the leader's server is unknown.

@@ -2,32 +2,46 @@
 //!
 //! - `planning`: collects the facts for a plan, and makes a dry run
 //! - `execute`, `operations`: the execution of a change, and its progress
-//! - `schedule`, `settings`, `recovery`, `witness`: the changes that need more than one call
+//! - `schedule`, `rolling`: what a thread continues after its request has ended
+//! - `settings`, `recovery`, `witness`: the changes that need more than one call
 
 mod execute;
 mod operations;
 mod planning;
 pub mod recovery;
-pub mod schedule;
+mod rolling;
+mod schedule;
 mod settings;
 pub mod witness;
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use pgraft::sys::now_boottime_ns;
 
 use crate::act::commands::Commands;
 use crate::act::control;
+use crate::base::error::{self, Error};
 use crate::base::threads;
 use crate::inventory::Collector;
 use crate::model::answer::ApiError;
-use crate::model::change::Change;
+use crate::model::change::{Change, Command};
+use crate::model::state::State;
 use crate::report::plan::{Executor, Plan};
-use operations::Operations;
+use operations::{Operations, Outcome, Running};
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
 const SQL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// For a stop and a start of the server.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+/// For a new copy of the primary.
+const COPY_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long an edit waits for the end of the reconciler's action.
+const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
+const TURN_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Operator {
     facts: Collector,
@@ -48,6 +62,19 @@ impl Operator {
         Arc::new(Operator { facts, commands, operations: Operations::default() })
     }
 
+    /// Starts the thread for planned switchovers and rolling restarts.
+    pub fn start(self: &Arc<Self>) -> error::Result<()> {
+        let (operator, mut attempted) = (self.clone(), None);
+        let mut restart = rolling::Runner::default();
+        threads::spawn("ramd operation", move || {
+            while !operator.daemon.is_exiting() {
+                schedule::turn(&operator, &mut attempted);
+                restart.turn(&operator);
+                sleep(TURN_INTERVAL);
+            }
+        })
+    }
+
     /// Returns the id of the operation, and its result if the caller `waits` for that.
     pub fn run(
         self: &Arc<Self>,
@@ -56,7 +83,9 @@ impl Operator {
         waits: bool,
     ) -> Result<(u64, Option<String>), ApiError> {
         let operation = match plan.executor {
-            Executor::CancelCopy => self.operations.start_beside(change.name(), requester.clone()),
+            Executor::CancelCopy | Executor::CancelRestart => {
+                self.operations.start_beside(change.name(), requester.clone())
+            }
             _ => self.operations.start(change.name(), requester.clone())?,
         };
         let (id, operator) = (operation.id(), self.clone());
@@ -70,6 +99,40 @@ impl Operator {
         }
         threads::spawn("ramd operation", || drop(work()))?;
         Ok((id, None))
+    }
+
+    fn command(&self, command: Command, requester: &str, operation: &Running) -> Outcome {
+        let timeout = if command == Command::Reinit { COPY_TIMEOUT } else { COMMAND_TIMEOUT };
+        let meanwhile = || {
+            let progress = self.daemon.activity().progress;
+            let is_working = progress == control::LAST_CHECKPOINT;
+            operation.set_progress(progress);
+            is_working
+        };
+        let result = self.commands.execute(command, requester, timeout, meanwhile);
+        // The next request must see the effect.
+        self.monitor.wait_for_snapshot_after(now_boottime_ns());
+        Ok(result?)
+    }
+
+    /// Has the reconciler change files of the server, between two of its actions.
+    fn edit(
+        &self,
+        edit: impl FnOnce() -> error::Result<()> + Send + 'static,
+    ) -> Result<(), ApiError> {
+        let deadline = Instant::now() + EDIT_TIMEOUT;
+        loop {
+            match self.commands.actions.ticket(&self.daemon) {
+                Some(ticket) => return Ok(self.commands.edit(ticket, edit)?),
+                None if Instant::now() >= deadline => return Err(Error::Outdated.into()),
+                None => sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    fn update_schedule(&self, update: impl FnOnce(&mut State)) -> Outcome {
+        self.daemon.state.update(update)?;
+        Ok("done".to_owned())
     }
 
     /// Holds the new transactions of a primary for a second, and waits for those that run.

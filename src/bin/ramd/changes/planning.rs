@@ -7,22 +7,21 @@ use pgraft::repair::site::SiteChange;
 
 use super::execute::on_own_or_leader;
 use super::{Operator, POLL_INTERVAL, SQL_TIMEOUT, settings};
-use crate::act::control::{check_pgraft_files, check_restart, check_space};
-use crate::act::{config_copy, rejoin, site};
+use crate::act::start::{check_pgraft_files, check_space, predict};
+use crate::act::{config_copy, next_start, rejoin, site};
 use crate::base::api_error::{CANNOT_CONNECT_NOW, api_error};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, SqlError};
 use crate::base::threads;
 use crate::inventory::servers::{TIMEOUT, target_of};
-use crate::inventory::{after_restart, doctor, repairs};
+use crate::inventory::{after_restart, doctor, repairs, rolling};
 use crate::model::answer::{ApiError, DryRun};
 use crate::model::change::{Change, Command};
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};
-use crate::observe::{configuration, hidden_edits, next_start, unloaded};
+use crate::observe::{configuration, hidden_edits, unloaded};
 use crate::report::inventory::Inventory;
 use crate::report::plan::review::cut_by_restart;
 use crate::report::plan::{Executor, Plan};
@@ -51,6 +50,7 @@ impl Operator {
             {
                 Err(ApiError::new(409, "refused", it.problem).hint(&it.advice))
             }
+            Executor::RestartAll(ref record) => rolling::check_free(self, record).map(|()| plan),
             Executor::Reconciler(Command::Reinit) => {
                 let settings = &self.daemon.settings;
                 let space = check_space(&settings.data).and_then(|()| check_space(&settings.state));
@@ -151,9 +151,9 @@ impl Operator {
             (None, Executor::Reconciler(Command::Restart)) => {
                 // The restart waits for a running repair, and the files are checked after that.
                 if daemon.activity().repair().is_none() {
-                    check_restart(daemon, &Server::new(daemon)).map_err(refused)?;
+                    predict(daemon, &Server::new(daemon)).map_err(refused)?;
                 }
-                limits = doctor::limits(self);
+                limits = configuration::limits(&daemon.settings, &Server::new(daemon)).ok();
             }
             // Only here, because the history and the operations must not have these values.
             (None, Executor::CopyConfig(from)) => {
@@ -184,7 +184,7 @@ fn after_reload(daemon: &Daemon) -> Vec<Finding> {
     // To show any setting, PostgreSQL reads all its files.
     let of_server = match configuration::value(settings, &server, "port") {
         Err(error) => Some(found::ErrorInFiles(error)),
-        Ok(_) => next_start::check(settings, &server).err().map(found::NextStartFails),
+        Ok(_) => next_start::check(daemon, &server).err().map(found::NextStartFails),
     };
     let of_pgraft = check_pgraft_files(daemon).err().map(found::KeepsFormerSettings);
     of_pgraft.into_iter().chain(of_server).chain(hidden_edits::find(settings)).collect()

@@ -15,7 +15,6 @@ use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
 use pgraft::wal_files::{history_of, last_segment};
 
-use super::execute::send_command;
 use super::operations::{Outcome, Running};
 use super::{Operator, SQL_TIMEOUT};
 use crate::base::api_client::Access;
@@ -148,7 +147,8 @@ fn replay_archive(
     operation.add_step(format!("replaying timeline {timeline} from the WAL archive"));
     // The server restarts again if the WAL needs a higher `max_connections` or the like.
     operator.daemon.follows_archive.store(true, Relaxed);
-    let replayed = send_command(operator, Command::Demote, requester, operation)
+    let replayed = operator
+        .command(Command::Demote, requester, operation)
         .and_then(|_| await_end_of_archive(operator, timeline, begins, operation));
     operator.daemon.follows_archive.store(false, Relaxed);
     replayed
@@ -239,7 +239,7 @@ pub fn execute(
         replay_archive(operator, requester, operation)?;
     } else if recovery.primary == Some(own) && !is_standby {
         operation.add_step("restarting the server as a standby, for a new timeline".to_owned());
-        send_command(operator, Command::Demote, requester, operation)?;
+        operator.command(Command::Demote, requester, operation)?;
     }
     let deadline = Instant::now() + TIMEOUT;
     let is_ready = |now: Survivor| recovery.primary != Some(own) || now.position.timeline != 0;
@@ -274,7 +274,8 @@ fn start_consensus(operator: &Operator) -> Result<(), ApiError> {
     if StateCopy::load(data, &config.cluster_id).is_none() {
         let mut copy = state_in(data, config);
         (copy.state.uuid, copy.state.version) = (Some(Uuid::NIL), Version::LATEST);
-        copy.store(data, &config.cluster_id).map_err(refused)?;
+        let (data, cluster) = (data.clone(), config.cluster_id.clone());
+        operator.edit(move || Ok(copy.store(&data, &cluster)?))?;
     }
     let started = query(
         &Target::local(&operator.daemon)?,

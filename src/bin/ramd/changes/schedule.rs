@@ -8,35 +8,22 @@ use super::operations::Outcome;
 use crate::base::clock::{iso8601, unix_ms};
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, NodeName};
-use crate::model::state::{self, Scheduled};
+use crate::model::state::Scheduled;
 
-const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 const MISSED_AFTER_MS: u64 = 60_000;
 
-pub fn update_schedule(operator: &Operator, update: impl FnOnce(&mut state::State)) -> Outcome {
-    operator.daemon.state.update(update)?;
-    Ok("done".to_owned())
-}
-
-/// Executes switchovers that were planned for now.
-pub fn run(operator: &Operator) {
+/// Executes a switchover that was planned for now. `attempted` is kept between the calls.
+pub fn turn(operator: &Operator, attempted: &mut Option<Scheduled>) {
     let due = |change: &Scheduled| change.unix_ms <= unix_ms();
-    let mut attempted = None;
-    while !operator.daemon.is_exiting() {
-        std::thread::sleep(SCHEDULE_INTERVAL);
-        let planned = operator.daemon.state.get().scheduled.into_iter().find(due);
-        match planned {
-            // It has failed, because the state file could not be written.
-            Some(planned) if attempted.as_ref() == Some(&planned) => {
-                _ = unschedule(operator, &planned)
-            }
-            planned => attempted = planned.filter(|planned| run_planned(operator, planned)),
-        }
+    match operator.daemon.state.get().scheduled.into_iter().find(due) {
+        // It has failed, because the state file could not be written.
+        Some(planned) if attempted.as_ref() == Some(&planned) => _ = unschedule(operator, &planned),
+        planned => *attempted = planned.filter(|planned| run_planned(operator, planned)),
     }
 }
 
 fn unschedule(operator: &Operator, planned: &Scheduled) -> Outcome {
-    update_schedule(operator, |state| state.scheduled.retain(|other| other != planned))
+    operator.update_schedule(|state| state.scheduled.retain(|other| other != planned))
 }
 
 /// A switchover that was missed is dropped, because it would surprise its users later. Returns

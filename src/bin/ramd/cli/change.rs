@@ -74,6 +74,11 @@ pub fn execute(client: &Client, change: &Change) -> Result<String, Failure> {
     message_of(follow(client, send(client, change, "wait=false")?, false)?)
 }
 
+/// The same without showing its steps.
+pub fn execute_quietly(client: &Client, change: &Change) -> Result<String, Failure> {
+    message_of(follow(client, send(client, change, "wait=false")?, true)?)
+}
+
 fn exit_of(operation: &Operation) -> Exit {
     match operation.state {
         State::Done => Exit::Success,

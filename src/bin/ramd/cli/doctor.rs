@@ -6,9 +6,8 @@ use super::show::text;
 use super::{Connection, Exit, Failure, pretty, print};
 use crate::base::clock::unix_ms;
 use crate::base::threads;
-use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 use crate::report::differences::{self, Report};
 use crate::report::doctor::{of_cluster, of_status};
 
@@ -38,7 +37,7 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     let cluster = client.among(urls).cluster()?;
     all.extend(of_cluster(&cluster));
     all.extend(differences::of(&reports));
-    let of_status = of_status(cluster.findings, &all);
+    let of_status = of_status(&cluster, &all);
     let is_healthy = all.is_empty() && of_status.is_empty();
     if connection.json {
         let of_cluster = of_status.into_iter().map(|finding| finding.on("cluster"));

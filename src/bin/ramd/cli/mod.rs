@@ -58,7 +58,7 @@ use serde_json::json;
 
 use crate::api::patroni;
 use crate::base::error::Error;
-use crate::model::change::Command::{Reinit, Reload, Restart, Start, Stop};
+use crate::model::change::Command::{Reinit, Reload, Start, Stop};
 use crate::model::change::{Change, NodeName, Whole};
 use client::Client;
 
@@ -213,13 +213,20 @@ pub enum Command {
     },
     /// Restart PostgreSQL. With --all: the standbys, then a switchover, then the old primary
     ///
-    /// Without --force, the primary keeps its role if that switchover would destroy anything.
+    /// Without --force, the primary keeps its role if that switchover would destroy anything. The
+    /// cluster goes on with the restart if this command is interrupted.
     Restart {
         #[command(flatten)]
         servers: Servers,
         /// Like --all, but only the servers whose changed settings need it.
         #[arg(long, group = "Target")]
         pending: bool,
+        /// Follow the restart of several servers that is running.
+        #[arg(long, group = "Target")]
+        watch: bool,
+        /// End that restart. A server that is stopped already is still started.
+        #[arg(long, group = "Target")]
+        cancel: bool,
         /// The primary keeps its role, and so the rows of its unlogged tables. No server accepts
         /// writes during its restart.
         #[arg(long)]
@@ -465,11 +472,14 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Stop { servers, force } => servers.with(*force).run(Stop),
         Command::Site(command) => site::run(command),
         Command::Config(command) => config::run(command),
-        Command::Restart { servers, pending: true, in_place, force } => {
+        Command::Restart { servers, watch: true, .. } => restart::watch(&servers.how),
+        Command::Restart { servers, cancel: true, .. } => restart::cancel(&servers.how),
+        Command::Restart { servers, pending: true, in_place, force, .. } => {
             config::restart_pending(&servers.how.with(*force), *in_place)
         }
-        Command::Restart { servers, in_place: true, .. } => servers.restart_in_place(),
-        Command::Restart { servers, force, .. } => servers.with(*force).run(Restart),
+        Command::Restart { servers: Servers { target, how }, in_place, force, .. } => {
+            restart::run(&how.with(*force), target.node.as_deref(), *in_place)
+        }
         Command::Reload(servers) => servers.run(Reload),
         Command::Reinit { node, cancel: true, how, .. } => servers::cancel_copy(how, node),
         Command::Reinit { node, force, how, .. } => servers::one(&how.with(*force), Reinit, node),

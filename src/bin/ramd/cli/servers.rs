@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::client::Client;
-use super::{Exit, Failure, How, Servers, change, print, restart};
+use super::{Exit, Failure, How, Servers, change, print};
 use crate::base::threads;
 use crate::model::change::{Change, Command, DRAIN_PATH};
 use crate::model::cluster::Cluster;
@@ -23,26 +23,14 @@ impl Servers {
     pub(super) fn run(&self, command: Command) -> Result<Exit, Failure> {
         match &self.target.node {
             Some(node) => one(&self.how, command, node),
-            None if command == Command::Restart => restart::all(&self.how, None, false),
             None => all(&self.how, command),
         }
-    }
-
-    pub(super) fn restart_in_place(&self) -> Result<Exit, Failure> {
-        let cluster = Client::new(&self.how.connection)?.cluster()?;
-        let only = self.target.node.as_ref().map(|node| find(&cluster, node)).transpose()?;
-        restart::all(&self.how, only.map(|member| std::slice::from_ref(&member.id)), true)
     }
 }
 
 pub fn one(how: &How, command: Command, node: &str) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
-    let cluster = client.cluster()?;
-    let member = find(&cluster, node)?;
-    if command == Command::Restart && member.is_primary() && restart::pause_ends_early(&cluster) {
-        return restart::all(how, Some(&[member.id]), true);
-    }
-    control(how, &client, member, command)
+    control(how, &client, find(&client.cluster()?, node)?, command)
 }
 
 pub fn find<'a>(cluster: &'a Cluster, node: &str) -> Result<&'a Member, Failure> {

@@ -37,6 +37,14 @@ pub enum Command {
         #[command(flatten)]
         how: How,
     },
+    /// Make this standby site accept writes for a test, while the other site goes on
+    Drill {
+        /// Give up all writes of the drill, and follow the other site again.
+        #[arg(long)]
+        end: bool,
+        #[command(flatten)]
+        how: How,
+    },
     /// Forget the other site, and keep no more WAL for it
     Detach(How),
 }
@@ -48,6 +56,7 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
         &Command::Demote { ref follow, archive_only, force, ref how } => {
             (Change::DemoteSite { follow: follow.clone(), archive_only, force }, how.clone())
         }
+        Command::Drill { end, how } => (Change::DrillSite { end: *end }, how.clone()),
         Command::Detach(how) => (Change::DetachSite {}, how.clone()),
     };
     how.connection.timeout = how.connection.timeout.max(TIMEOUT_SECONDS);

@@ -7,9 +7,8 @@ use super::{Collector, logins};
 use crate::base::daemon::Daemon;
 use crate::base::threads;
 use crate::model::checks::{LoginFailure, Refusal};
-use crate::model::finding::Finding;
 use crate::model::member::State;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 use crate::model::state::KnownMember;
 use crate::report::inventory::Inventory;
 

@@ -2,16 +2,19 @@
 //! as clients would. Replication brings neither a library nor a locale to a standby.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::Address;
 
+use crate::act::next_start::items;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::model::checks::LoginFailure;
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 use crate::observe::page::Page;
+use crate::observe::server::Server;
 use crate::observe::sql::{Target, texts};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,6 +44,8 @@ pub struct Databases {
     loaded: BTreeMap<String, Instant>,
     /// The extensions that this server lacks, if ramd may not open all databases.
     packages: Option<(Instant, Option<Finding>)>,
+    /// A library of a role that this standby lacks.
+    of_role: Option<(Instant, Option<Finding>)>,
 }
 
 struct Database {
@@ -53,8 +58,10 @@ impl Databases {
     pub fn findings(&self) -> Vec<Finding> {
         let of_databases = self.known.values().filter_map(|it| it.finding.clone());
         // A missing library concerns many databases alike.
-        let mut all =
-            Vec::from_iter(of_databases.chain(self.packages.iter().flat_map(|it| it.1.clone())));
+        let mut all = Vec::from_iter(
+            of_databases
+                .chain(self.packages.iter().chain(&self.of_role).flat_map(|it| it.1.clone())),
+        );
         all.sort_by(|one, other| one.problem.cmp(&other.problem));
         all.dedup();
         all
@@ -84,8 +91,18 @@ impl Databases {
                 self.known.insert(oid.clone(), result);
             }
         }
-        self.packages
-            .take_if(|(at, it)| it.is_some() || at.elapsed() >= AGAIN_AFTER || !budget.is_zero());
+        for known in [&mut self.packages, &mut self.of_role] {
+            known.take_if(|(at, it)| {
+                it.is_some() || at.elapsed() >= AGAIN_AFTER || !budget.is_zero()
+            });
+        }
+        match other.as_ref().filter(|_| page.primary_id != page.node_id) {
+            Some(primary) => {
+                let check = || (Instant::now(), missing_for_role(daemon, page, primary));
+                self.of_role.get_or_insert_with(check);
+            }
+            None => self.of_role = None,
+        }
         let other = other.filter(|_| {
             page.primary_id != page.node_id && self.known.values().any(|it| it.is_forbidden)
         });
@@ -170,4 +187,37 @@ fn missing_packages(page: &Page, own: &Target, primary: &Target) -> Option<Findi
         [own, primary].map(|it| texts::<1>(it, PACKAGES, TIMEOUT).map(BTreeSet::from_iter));
     let missing = Vec::from_iter(all.ok()?.difference(&own.ok()?).map(|[name]| name.clone()));
     (!missing.is_empty()).then(|| found::MissingPackages(&page.node_name, missing.join(", ")))
+}
+
+/// A library that the settings of a role or a database load at each login, and that this standby
+/// lacks. It counts only while the role has a session on the `primary`, which shows that it works
+/// there.
+fn missing_for_role(daemon: &Daemon, page: &Page, primary: &Target) -> Option<Finding> {
+    const SQL: &str = "\
+        SELECT DISTINCT substr(line, strpos(line, '=') + 1) \
+        FROM pg_db_role_setting, unnest(setconfig) line \
+        WHERE line ~ '^session_preload_libraries=' \
+        AND current_setting('dynamic_library_path') = '$libdir' \
+        AND setrole IN (SELECT usesysid FROM pg_stat_activity WHERE setdatabase IN (0, datid))";
+    let server = Server::new(daemon);
+    let lists = texts::<1>(primary, SQL, TIMEOUT).ok()?;
+    let name = lists.iter().find_map(|[list]| missing_library(&server, list))?;
+    Some(found::MissingLibrary(
+        &page.node_name,
+        format!("library {name}"),
+        "a role loads it at each login",
+    ))
+}
+
+/// `$libdir` is where the running server has found pgraft, if PostgreSQL's libraries are there.
+fn missing_library(server: &Server, libraries: &str) -> Option<String> {
+    let maps = fs::read_to_string(format!("/proc/{}/maps", server.postmaster()?.pid)).ok()?;
+    let line = maps.lines().find(|line| line.contains("/pgraft.so"))?;
+    let libdir =
+        Path::new(&line[line.find('/')?..]).parent().filter(|it| it.join("plpgsql.so").exists())?;
+    let exists = |name: &str| match name.strip_prefix("$libdir/") {
+        None if name.contains('/') => server.data().join(name).is_file(),
+        inside => libdir.join(inside.unwrap_or(name)).is_file(),
+    };
+    items(libraries).into_iter().find(|name| !exists(name) && !exists(&format!("{name}.so")))
 }

@@ -21,8 +21,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::{Collector, after_restart, connections, preflight, repairs, rounds, settings};
-use crate::act::control::check_pgraft_files;
+use crate::act::next_start;
 use crate::act::settings::ledger;
+use crate::act::start::check_pgraft_files;
 use crate::base::api_error::api_error;
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, SqlError};
@@ -30,17 +31,16 @@ use crate::base::settings::Settings;
 use crate::base::threads;
 use crate::model::answer::{ApiError, Examination};
 use crate::model::checks::LoginFailure;
-use crate::model::finding::{Finding, Severity};
 use crate::model::member::{Member, State};
-use crate::model::problem::{found, quoted};
+use crate::model::problem::{Finding, Severity, found, quoted};
 use crate::model::reporter::Disk;
-use crate::model::settings::{Limits, Setting};
+use crate::model::settings::Setting;
 use crate::observe::page::Page;
 use crate::observe::recovery::local_value;
 use crate::observe::server::Server;
 use crate::observe::sql::{self, Row, Target, first_value, query};
 use crate::observe::{
-    abandoned, archive, configuration, hidden_edits, next_start, tablespaces, unarchived, unloaded,
+    abandoned, archive, configuration, hidden_edits, tablespaces, unarchived, unloaded,
 };
 use crate::report::doctor::{of_primary, of_site_leader};
 use crate::report::inventory::Inventory;
@@ -121,7 +121,7 @@ const CHECKS: [fn(&Collector, &Inventory) -> Vec<Finding>; 10] = [
 
 pub fn examine(facts: &Collector) -> Examination {
     let other = facts.clone();
-    let values = threads::ask("ramd check", move || values(&other));
+    let values = threads::ask("ramd query", move || values(&other));
     let findings = findings(facts, &facts.inventory());
     let values = values.ok().and_then(|it| it.recv().ok()).unwrap_or_default();
     Examination { findings, unix_ms: unix_ms(), ..values }
@@ -131,7 +131,7 @@ pub fn examine(facts: &Collector) -> Examination {
 fn values(facts: &Collector) -> Examination {
     Examination {
         versions: versions(facts),
-        limits: limits(facts),
+        limits: settings::limits(facts),
         origins_max: origins_max(facts),
         rules: rules(facts),
         revocations: configuration::revocations(
@@ -154,7 +154,7 @@ fn findings(facts: &Collector, inventory @ Inventory { status, .. }: &Inventory)
         all.push(found::Reported("ramd cannot examine the server: it does not respond"));
         return all;
     }
-    all.extend(threads::map("ramd check", &CHECKS, |check| check(facts, inventory)).concat());
+    all.extend(threads::map("ramd query", &CHECKS, |check| check(facts, inventory)).concat());
     let mut known = BTreeSet::new();
     all.retain(|finding| known.insert(finding.problem.clone()));
     all
@@ -205,7 +205,7 @@ fn next_starts(facts @ Collector { daemon, .. }: &Collector, _: &Inventory) -> V
     let all = [
         check_pgraft_files(daemon).err().map(unsuitable),
         next_start_of_ramd(&daemon.settings),
-        next_start::check(&daemon.settings, &Server::new(daemon)).err().map(found::NextStartFails),
+        next_start::check(daemon, &Server::new(daemon)).err().map(found::NextStartFails),
         (!state.exists()).then(|| found::NoStateDirectory(quoted(state))),
         after_restart::obstacle(facts),
     ];
@@ -413,10 +413,6 @@ fn rules(facts: &Collector) -> BTreeMap<String, Option<Vec<String>>> {
         FROM pg_ident_file_mappings WHERE error IS NULL ORDER BY 1";
     let read = |sql| Some(local_rows(facts, sql)?.into_iter().flatten().flatten().collect());
     [("pg_hba".into(), read(HBA)), ("pg_ident".into(), read(IDENT))].into()
-}
-
-pub fn limits(facts: &Collector) -> Option<Limits> {
-    configuration::limits(&facts.daemon.settings, &Server::new(&facts.daemon)).ok()
 }
 
 /// The servers that may still have commits which a forced promotion of the other site has undone.

@@ -13,9 +13,8 @@ use super::after_restart::{is_remote, local_addresses};
 use crate::act::standby;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
-use crate::model::checks::{Attempt, LoginFailure, Refusal};
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::checks::{self, Attempt, LoginFailure, Refusal};
+use crate::model::problem::{Finding, found};
 use crate::observe::page::Page;
 use crate::observe::recovery::local_value;
 use crate::observe::server::Server;
@@ -127,4 +126,15 @@ fn connections_fail(address: &Address, counts: impl Fn(ErrorKind) -> bool) -> bo
     let fails =
         |target| TcpStream::connect_timeout(&target, TIMEOUT).is_err_and(|it| counts(it.kind()));
     (address.host(), address.port()).to_socket_addrs().is_ok_and(|mut all| all.all(fails))
+}
+
+/// Whether the server of node `to` refuses the logins of another node several times in a row. A
+/// single failure may be temporary. `ask` returns the answer of that other node, if it gives one.
+pub fn keeps_refusing(to: u32, ask: impl Fn() -> Option<checks::Readiness>) -> bool {
+    (0..3).all(|attempt| {
+        if attempt > 0 {
+            std::thread::sleep(checks::INTERVAL);
+        }
+        ask().is_some_and(|it| it.refused_by.contains(&to))
+    })
 }

@@ -3,7 +3,7 @@
 //!
 //! - here: the state of the cluster, and the [`Inventory`] for a request
 //! - `rounds`, `logins`, `databases`: what the nodes try all the time
-//! - `moves`: what a former primary adds to the history
+//! - `moves`, `rolling`: what ramd keeps in the Raft log about a former primary and a restart
 //! - `servers`: the questions to the servers about a new primary
 //! - `doctor`, `connections`, `after_restart`, `repairs`, `other_files`, `preflight`, `settings`:
 //!   what a node finds out about itself on request
@@ -21,11 +21,12 @@ mod other_files;
 pub mod peers;
 pub mod preflight;
 pub mod repairs;
+pub mod rolling;
 pub mod rounds;
 pub mod servers;
 pub mod settings;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use pgraft::sys::now_boottime_ns;
@@ -37,7 +38,7 @@ use crate::base::daemon::Daemon;
 use crate::base::threads;
 use crate::model::answer::{ApiError, Envelope, Events, LogLine};
 use crate::model::checks::{self, Readiness};
-use crate::model::cluster::Cluster;
+use crate::model::cluster::{Cluster, Restarting};
 use crate::model::event::{Event, Moment};
 use crate::model::moves::{MOVES_PATH, Moves};
 use crate::observe::monitor::Monitor;
@@ -60,6 +61,8 @@ pub struct Collector {
     pub rounds: Arc<rounds::Rounds>,
     pub followers: Arc<followers::Followers>,
     pub chart: Arc<chart::Chart>,
+    /// How far the rolling restart is.
+    pub restart: Arc<Mutex<Option<Restarting>>>,
     /// For pgraft's log. One request at a time uses the server.
     logs: Arc<Client>,
 }
@@ -73,6 +76,7 @@ impl Collector {
             rounds: Arc::default(),
             followers: Arc::default(),
             chart: Arc::default(),
+            restart: Arc::default(),
             logs: Arc::default(),
         }
     }
@@ -99,7 +103,8 @@ impl Collector {
 
     /// What this node knows by itself.
     pub fn view(&self, status: &Status) -> Cluster {
-        Cluster { followers: self.followers.all(), ..Cluster::seen_by(status) }
+        let restart = *threads::lock(&self.restart);
+        Cluster { followers: self.followers.all(), restart, ..Cluster::seen_by(status) }
     }
 
     /// What this node and the others know, with the URL of each node that answers.
@@ -148,7 +153,7 @@ impl Collector {
     /// Has all nodes that answer repeat their checks.
     pub fn ask_nodes(&self, inventory: &mut Inventory) {
         let (facts, own) = (self.clone(), inventory.status.snapshot.node_id);
-        let local = threads::ask("ramd check", move || rounds::readiness(&facts));
+        let local = threads::ask("ramd query", move || rounds::readiness(&facts));
         let others = inventory.cluster.members.iter().filter(|it| it.id != own);
         let urls = others.filter_map(|it| it.api_url.clone()).collect();
         let answers = self.ask::<Readiness>(urls, (checks::PATH, Access::Open), peers::TIMEOUT);

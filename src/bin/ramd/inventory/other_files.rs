@@ -9,8 +9,7 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 
-use crate::model::finding::Finding;
-use crate::model::problem::{found, quoted};
+use crate::model::problem::{Finding, found, quoted};
 
 /// The limit of the tar format, in which a base backup is sent. A directory needs a slash.
 const PATH_BYTES_MAX: usize = 99;

@@ -138,7 +138,7 @@ impl Peers {
             request.last = Some((Instant::now(), result.ok()));
             peers.0.answered.notify_all();
         };
-        threads::spawn("ramd peer", request).is_ok()
+        threads::spawn("ramd query", request).is_ok()
     }
 
     fn get(&self, url: &str, path: &str, access: Access) -> Result<Value, Box<dyn Error>> {

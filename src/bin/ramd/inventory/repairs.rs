@@ -4,15 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
 use super::other_files;
 use crate::base::daemon::Daemon;
-use crate::base::files::{inner_links, is_mount_point, link_target};
-use crate::model::finding::Finding;
-use crate::model::problem::{found, quoted};
+use crate::base::files::inner_links;
+use crate::base::place::Place;
+use crate::model::problem::{Finding, found, quoted};
 use crate::model::reporter::Disk;
 use crate::observe::server::Server;
 use crate::observe::sql::{self, Target, first_value, query};
@@ -118,21 +117,17 @@ fn linked_data(data: &Path) -> Option<Finding> {
     Some(found::LinkedData(quoted(&path)))
 }
 
-/// A copy is made beside the data directory, and then renamed.
+/// The old data directory stays until a copy is complete.
 fn no_copy(data: &Path, bytes: u64) -> Option<Finding> {
-    let data = &link_target(data);
-    let parent = data.parent()?;
-    let (why, advice) = if is_mount_point(data) {
-        ("it is a mount point".to_owned(), "Move the data to a directory below the mount point.")
-    } else if access(parent, AccessFlags::W_OK).is_err() {
-        (format!("ramd cannot write to {parent:?}"), "Give that directory to the server's user.")
-    } else {
-        let free = Disk::of(parent).map(|disk| disk.free_bytes).filter(|free| *free < bytes)?;
-        let why =
-            format!("it has {}, and only {} are free", size::format(bytes), size::format(free));
-        (why, "Enlarge the file system. The old data stays until the copy is complete.")
-    };
-    Some(found::NoRoomForCopy(why, advice))
+    let place = Place::of(data);
+    if let Err(error) = place.check() {
+        return Some(found::NoRoomForCopy(&error, error.hint()));
+    }
+    let disk = Disk::of(place.other("").parent()?)?;
+    let [size, free] = [bytes, disk.free_bytes].map(size::format);
+    let advice = "Enlarge the file system. The old data stays until the copy is complete.";
+    (disk.free_bytes < bytes)
+        .then(|| found::NoRoomForCopy(format!("it has {size}, and only {free} are free"), advice))
 }
 
 #[cfg(test)]
@@ -140,13 +135,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_needs_room_beside_a_directory_that_can_be_renamed() {
+    fn a_copy_needs_room_and_entries_that_can_move() {
         let top = tempfile::tempdir().unwrap();
         let data = top.path().join("data");
         fs::create_dir(&data).unwrap();
         assert_eq!(no_copy(&data, 1), None);
         assert!(no_copy(&data, u64::MAX).unwrap().problem.ends_with("are free"));
-        assert!(no_copy(Path::new("/proc"), 1).unwrap().problem.ends_with("a mount point"));
+        assert!(no_copy(Path::new("/"), 1).unwrap().problem.contains("is a mount point"));
     }
 
     #[test]

@@ -14,15 +14,16 @@ use pgraft::shmem::MemberView;
 
 use super::databases::Databases;
 use super::{Collector, logins, moves, other_files};
-use crate::act::control::check_restart;
+use crate::act::commands::Commands;
 use crate::act::settings::ledger;
+use crate::act::site::restart_check::RestartCheck;
+use crate::act::start::predict;
 use crate::base::clock::unix_ms;
 use crate::base::error::Result;
 use crate::base::threads::{self, lock};
 use crate::model::checks::{self, Attempt, Checks, LoginFailure, Readiness};
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
-use crate::model::problem::{Problem, found};
+use crate::model::problem::{Finding, Problem, found};
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::unloaded;
@@ -68,8 +69,9 @@ impl Rounds {
     }
 }
 
-pub fn start(facts: &Collector) -> Result<()> {
-    let facts = facts.clone();
+pub fn start(facts: &Collector, commands: &Commands) -> Result<()> {
+    let (facts, commands) = (facts.clone(), commands.clone());
+    let mut for_other_site = RestartCheck::default();
     threads::spawn("ramd checks", move || {
         let (mut due, mut told, mut pid, mut reviewed) = (Instant::now(), None, None, 0);
         while !facts.daemon.is_exiting() {
@@ -92,6 +94,7 @@ pub fn start(facts: &Collector) -> Result<()> {
                 moves::amend(&facts, &status);
                 *lock(&facts.rounds.cluster) = cluster;
             }
+            for_other_site.run(&facts.daemon, &status.snapshot, &commands);
             sleep(POLL_INTERVAL);
         }
     })
@@ -184,7 +187,7 @@ fn tell_impairment(
 pub fn repeat(facts: &Collector) -> Checks {
     const BUDGET: Duration = Duration::from_millis(100);
     let (other, status) = (facts.clone(), facts.status());
-    let own = threads::ask("ramd check", move || check_own_server(&other, &other.status(), BUDGET));
+    let own = threads::ask("ramd query", move || check_own_server(&other, &other.status(), BUDGET));
     try_logins(facts, &status, |_| true);
     // A database that hangs leaves the earlier findings.
     let _ = own.map(|end| end.recv_timeout(START_TIMEOUT));
@@ -209,7 +212,7 @@ fn find_readiness(facts: &Collector) -> Readiness {
     let other = facts.clone();
     // Only the primary is restarted by a switchover, and is the source of a copy.
     let is_primary = page.is_some_and(|page| page.primary_id == page.node_id);
-    let start = is_primary.then(|| threads::ask("ramd check", move || check_next_start(&other)));
+    let start = is_primary.then(|| threads::ask("ramd query", move || check_next_start(&other)));
     let ports = Vec::from_iter(page.into_iter().flat_map(|page| running(facts, page)).filter_map(
         |(member, _)| {
             let member = member.clone();
@@ -248,7 +251,7 @@ fn find_readiness(facts: &Collector) -> Readiness {
 fn check_next_start(Collector { daemon, rounds, .. }: &Collector) {
     if let Ok(_alone) = rounds.checking_start.try_lock() {
         let began = Instant::now();
-        let cannot_start = check_restart(daemon, &Server::new(daemon)).is_err();
+        let cannot_start = predict(daemon, &Server::new(daemon)).is_err();
         let cannot_be_copied = other_files::obstacle_to_copy(&daemon.settings.data).is_some();
         *lock(&rounds.next_start) = Some((began, cannot_start, cannot_be_copied));
     }

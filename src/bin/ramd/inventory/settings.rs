@@ -11,9 +11,10 @@ use crate::base::api_error::api_error;
 use crate::base::clock::unix_ms;
 use crate::model::answer::ApiError;
 use crate::model::settings::{KEEPS_LIMIT, Limits, NodeSettings, Setting};
-use crate::observe::hidden_edits;
+use crate::observe::server::Server;
 use crate::observe::settings::in_log;
 use crate::observe::sql::{Target, first_value, query};
+use crate::observe::{configuration, hidden_edits};
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// `primary_conninfo` and the like may contain passwords.
@@ -54,7 +55,7 @@ pub fn read(facts: &Collector) -> Result<NodeSettings, ApiError> {
     };
     if of_server.overridden.iter().any(|name| STANDBY_LIMITS.contains(&name.as_str())) {
         let is_standby = facts.daemon.settings.data.join("standby.signal").exists();
-        judge_limits(&mut of_server, &super::doctor::limits(facts).unwrap_or_default(), is_standby);
+        judge_limits(&mut of_server, &limits(facts).unwrap_or_default(), is_standby);
     }
     // ramd itself passes the limits.
     let is_hidden = |name: &&String| {
@@ -79,6 +80,10 @@ pub fn read(facts: &Collector) -> Result<NodeSettings, ApiError> {
         ramd: facts.daemon.settings.values(),
         ..of_server
     })
+}
+
+pub fn limits(facts: &Collector) -> Option<Limits> {
+    configuration::limits(&facts.daemon.settings, &Server::new(&facts.daemon)).ok()
 }
 
 /// A standby starts with the limits of its primary on its command line if its own are lower.

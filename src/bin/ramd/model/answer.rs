@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use pgraft::cluster::SettingValues;
+use pgraft::repair::rolling::Restart;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Event, Moment};
-use super::finding::Finding;
 use super::operation::Operation;
+use super::problem::Finding;
 use super::settings::Limits;
 
 /// What all answers have in common.
@@ -53,6 +54,11 @@ pub struct DryRun {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct OneOperation {
     pub operation: Option<Operation>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LastRestart {
+    pub restart: Option<Restart>,
 }
 
 /// The history of one ramd, oldest first.

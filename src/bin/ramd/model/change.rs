@@ -1,21 +1,26 @@
 //! The changes that users request, as they are in the bodies of requests.
 
 use pgraft::cluster::SettingChanges;
+use pgraft::repair::rolling::{Kind, RESTART_MS};
+pub use pgraft::repair::turn::Command;
 use serde::de::{DeserializeOwned, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Number, Value, json};
+use serde_json::{Value, json};
 
 use super::answer::ApiError;
 use super::member::RoleValues;
+pub use super::whole::Whole;
+use super::whole::whole;
 
-/// The time that a restart of a server is expected to need at most.
-pub const RESTART_MS: u64 = 300_000;
+/// The record of the last rolling restart.
+pub const RESTART_PATH: &str = "/api/v1/cluster/operation";
 
+pub const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 /// Holds the new transactions of the primary for a second.
 pub const DRAIN_PATH: &str = "/api/v1/drain";
 
 /// The name of each change, which is that of its variant, and its path.
-pub const ROUTES: [(&str, &str); 17] = [
+pub const ROUTES: [(&str, &str); 20] = [
     ("switchover", "/api/v1/cluster/switchover"),
     ("failover", "/api/v1/cluster/failover"),
     ("pause", "/api/v1/cluster/pause"),
@@ -30,6 +35,9 @@ pub const ROUTES: [(&str, &str); 17] = [
     ("promote_site", "/api/v1/site/promote"),
     ("demote_site", "/api/v1/site/demote"),
     ("detach_site", "/api/v1/site/detach"),
+    ("drill_site", "/api/v1/site/drill"),
+    ("restart_all", "/api/v1/cluster/restart"),
+    ("cancel_restart", "/api/v1/cluster/restart/cancel"),
     ("cancel_copy", "/api/v1/copy/cancel"),
     ("reload", "/api/v1/config/reload"),
     ("copy_config", "/api/v1/config/copy"),
@@ -102,6 +110,20 @@ pub enum Change {
         force: bool,
     },
     DetachSite {},
+    DrillSite {
+        #[serde(default)]
+        end: bool,
+    },
+    /// Begins a rolling restart.
+    RestartAll {
+        /// Identifies it. The same request begins it only once.
+        id: Whole,
+        tasks: Vec<NamedTask>,
+        /// Its switchover may destroy slots and the rows of unlogged tables.
+        #[serde(default)]
+        force: bool,
+    },
+    CancelRestart {},
     /// Ends the copy that a user has requested for this node.
     CancelCopy {},
     Reload {},
@@ -147,9 +169,10 @@ impl Change {
         use Change::*;
         match self {
             Switchover { .. } | Failover { .. } | RemoveNode { .. } | Recover { .. } => true,
-            PromoteSite { .. } | DemoteSite { .. } | DetachSite {} => true,
+            PromoteSite { .. } | DemoteSite { .. } | DetachSite {} | DrillSite { .. } => true,
+            RestartAll { .. } => true,
             Pause { .. } | Resume {} | Cancel {} | CancelCopy {} | Reload {} => false,
-            Acknowledge {} => false,
+            Acknowledge {} | CancelRestart {} => false,
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } | CopyConfig { .. } => false,
             Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
         }
@@ -184,6 +207,13 @@ impl Change {
     }
 }
 
+/// One server in a rolling restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedTask {
+    pub node: NodeName,
+    pub kind: Kind,
+}
+
 /// The body of a request without fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -205,35 +235,6 @@ fn invalid(error: serde_json::Error) -> ApiError {
     ApiError::malformed(format!("invalid body: {}", &text[..position.unwrap_or(text.len())]))
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
-    /// Works also while the cluster is paused.
-    Start,
-    /// The server stays down until a user starts it.
-    Stop,
-    Restart,
-    /// Makes the server reload its configuration.
-    Reload,
-    /// Replaces the data of a standby by a new copy of the primary.
-    Reinit,
-    /// Restarts a primary as a standby, so that a recovery can give it a new timeline. It has no
-    /// path.
-    Demote,
-}
-
-impl Command {
-    pub fn name(self) -> &'static str {
-        match self {
-            Command::Start => "start",
-            Command::Stop => "stop",
-            Command::Restart => "restart",
-            Command::Reload => "reload",
-            Command::Reinit => "reinit",
-            Command::Demote => "demote",
-        }
-    }
-}
-
 /// The id or name of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeName(pub String);
@@ -251,32 +252,6 @@ impl<'de> Deserialize<'de> for NodeName {
     }
 }
 
-/// A number that is not negative.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Whole(pub u64);
-
-impl<'de> Deserialize<'de> for Whole {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Whole, D::Error> {
-        // Above 2^53, not every number has a floating-point value.
-        let number = whole(&Number::deserialize(deserializer)?, 1 << 53);
-        number.map(Whole).ok_or_else(|| D::Error::custom("expected a whole number"))
-    }
-}
-
-/// Reads a field with a whole number or null.
-pub fn optional_whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
-    from: D,
-) -> Result<Option<T>, D::Error> {
-    let number = Option::deserialize(from)?.map(|Whole(number)| T::try_from(number));
-    number.transpose().map_err(|_| D::Error::custom("the number is too large"))
-}
-
-/// JSON does not distinguish 2 and 2.0.
-fn whole(number: &Number, max: u64) -> Option<u64> {
-    let number = number.as_f64().filter(|number| number.fract() == 0.0)?;
-    (0.0..=max as f64).contains(&number).then_some(number as u64)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -289,6 +264,7 @@ mod tests {
                 "add_node" => r#"{"id": 4, "address": "db4:7400"}"#,
                 "recover" => r#"{"give_up": [1], "founder": 2, "primary": 3, "last_timeline": 1}"#,
                 "remove_node" => r#"{"node": 2}"#,
+                "restart_all" => r#"{"id": 1, "tasks": [{"node": 2, "kind": "in_place"}]}"#,
                 "copy_config" => r#"{"from": "db1"}"#,
                 "set_roles" => r#"{"node": 2, "zone": "a", "apply_delay_ms": 1.0}"#,
                 _ => " ",

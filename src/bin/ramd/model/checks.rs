@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::finding::Finding;
+use super::problem::Finding;
 
 /// Makes a node repeat its checks at once.
 pub const PATH: &str = "/api/v1/logins";

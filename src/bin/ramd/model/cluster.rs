@@ -4,9 +4,10 @@ use pgraft::cluster::{CommitWait, SiteRole};
 use serde::{Deserialize, Serialize};
 
 use super::by_name;
-use super::finding::Finding;
+pub use super::lineage::Lineage;
 use super::member::Member;
 use super::moves::Move;
+use super::problem::Finding;
 use super::reporter::Reporter;
 use super::state::Scheduled;
 use super::watch::Follower;
@@ -67,6 +68,8 @@ pub struct Cluster {
     pub has_quorum: bool,
     /// Changes that are planned for later.
     pub scheduled: Vec<Scheduled>,
+    /// `None`: no rolling restart is running.
+    pub restart: Option<Restarting>,
     /// The programs that watch any node, and pause their clients before a switchover.
     pub followers: Vec<Follower>,
     /// The version of pgraft that all members support, and that the log records.
@@ -75,17 +78,6 @@ pub struct Cluster {
     pub upgrade: Option<Upgrade>,
     /// The node that answers, with details about itself.
     pub reported_by: Reporter,
-}
-
-/// Tells clusters of the same name apart ([`pgraft::cluster::Uuid::lineage`]). 0 is unknown: the
-/// node is no member yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage(pub u64);
-
-impl Lineage {
-    pub fn contradicts(self, other: Lineage) -> bool {
-        self != other && self.0 != 0 && other.0 != 0
-    }
 }
 
 impl Cluster {
@@ -124,6 +116,17 @@ impl Cluster {
     pub fn member(&self, id: u32) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
+}
+
+/// How far a rolling restart is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restarting {
+    /// The node whose server is due.
+    pub node_id: u32,
+    /// How many restarts are done.
+    pub done: usize,
+    pub total: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -174,7 +177,7 @@ pub struct SiteState {
 
 impl SiteState {
     pub fn follows(&self) -> bool {
-        self.role != Some(SiteRole::Primary)
+        !matches!(self.role, Some(SiteRole::Primary | SiteRole::Drill))
     }
 }
 

@@ -6,9 +6,9 @@ use pgraft::cluster::Impairment;
 use serde::{Deserialize, Serialize};
 
 use super::by_name;
-use super::change::optional_whole;
 use super::checks::{Checks, LoginFailure};
 use super::named_standbys::NamedStandbys;
+use super::whole::optional_whole;
 
 /// JSON has the names of Patroni.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,7 @@ use pgraft::cluster::settings::{SHARED_KEYS, is_auth_file};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::finding::Finding;
-use super::problem::found;
+use super::problem::{Finding, found};
 
 /// Ends the note about a standby that runs with a higher limit than its files have.
 pub const KEEPS_LIMIT: &str = "keeps the higher value of the primary";

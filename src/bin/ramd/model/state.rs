@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use pgraft::cluster::{Address, SettingValues, Site};
+use pgraft::cluster::{SettingValues, Site, SiteRole};
 use pgraft::repair::Progress;
+use pgraft::repair::site::addresses::SiteAddresses;
 use serde::{Deserialize, Serialize};
 
-use super::cluster::Lineage;
+use super::lineage::Lineage;
 
 /// The content of the file. Unknown fields are ignored, missing ones have their defaults, so that
 /// other versions of ramd can read it. The aliases are names from before pgraft 1.0.
@@ -88,6 +89,7 @@ pub struct Scheduled {
 pub struct KnownSite {
     /// Whether this cluster is a standby site.
     pub follows: bool,
+    pub is_drill: bool,
     pub generation: u64,
     /// The name of the other site, and its servers, separated by commas.
     pub other: String,
@@ -108,27 +110,12 @@ impl From<&Site> for KnownSite {
     fn from(site: &Site) -> KnownSite {
         KnownSite {
             follows: site.follows(),
+            is_drill: site.role == SiteRole::Drill,
             generation: site.generation,
             other: site.other.clone(),
             servers: site.server_list(),
         }
     }
-}
-
-/// What decides whether this server may change the addresses that the other site has of this one.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SiteAddresses {
-    /// The servers of this site.
-    pub members: Vec<Address>,
-    /// The time of the last `pgraftctl recover` at this site; 0 if there was none.
-    pub recovered_unix_ms: u64,
-    /// The servers that `pgraftctl recover` has given up.
-    pub given_up: Vec<Address>,
-    /// The address that this server had when they were given up.
-    pub recovered_as: Option<Address>,
-    /// The latest address of this server that the other site has listed since the last recovery.
-    pub listed_as: Option<Address>,
 }
 
 /// Enough of a member to connect to it.

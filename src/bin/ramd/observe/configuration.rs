@@ -1,9 +1,15 @@
 //! The settings in the server's configuration files, whether it runs or not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::SystemTime;
 
 use pgraft::config::Config;
+use pgraft::config_files::{Syntax, with_included};
+use pgraft::server::auto_conf;
 use pgraft::server::settings::{self, STANDBY_LIMITS, ServerSettings};
 
 use super::control_data;
@@ -12,9 +18,13 @@ use super::server::Server;
 use crate::base::error::{Error, Result};
 use crate::base::program::{Program, Running};
 use crate::base::settings::Settings;
-use crate::model::finding::Finding;
-use crate::model::problem::found::Unsuitable;
+use crate::base::threads::lock;
+use crate::model::problem::{Finding, found::Unsuitable};
 use crate::model::settings::{Limit, Limits};
+
+/// The values by [`Files::key`].
+static KNOWN: Mutex<BTreeMap<u64, String>> = Mutex::new(BTreeMap::new());
+const KNOWN_MAX: usize = 1000;
 
 /// The warnings that pgraft logs when the server starts.
 pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result<Vec<Finding>> {
@@ -83,15 +93,106 @@ fn number(value: String) -> Result<u32> {
     value.parse().map_err(|_| Error::ProgramOutput { program: "postgres -C" })
 }
 
-/// Reads several settings in parallel. Each needs a process, which delays the start of the server.
+/// Reads several settings. Each needs a process, so a value is kept until a line with its name
+/// changes. After any other change, one process checks the files again.
 pub fn values<const N: usize>(
     settings: &Settings,
     server: &Server,
     names: [&str; N],
 ) -> [Result<String>; N] {
-    names
-        .map(|name| start(settings, server, name))
-        .map(|program| Ok(program?.output()?.trim().to_owned()))
+    let files = Files::read(settings, server);
+    let known = |name| lock(&KNOWN).get(&files.key(name)).cloned();
+    let output = |program: Result<Running>| Ok(program?.output()?.trim().to_owned());
+    let (mut found, is_checked) = (Vec::new(), known("").is_some());
+    // An error in the files has to show in all values, so each then gets its process.
+    let may_be_known = is_checked
+        || names.first().is_some_and(|first| {
+            let is_valid =
+                output(start(settings, server, first)).map(|it| found.push((*first, it))).is_ok();
+            found.extend(is_valid.then(|| ("", String::new())));
+            is_valid
+        });
+    let first = found.first().cloned();
+    let value = |name| match &first {
+        Some((first, value)) if *first == name => Some(value.clone()),
+        _ => known(name).filter(|_| may_be_known),
+    };
+    let begun = names.map(|name| (name, value(name).ok_or_else(|| start(settings, server, name))));
+    let values = begun.map(|(name, value)| {
+        value.or_else(|program| {
+            output(program).inspect(|it: &String| found.push((name, it.clone())))
+        })
+    });
+    if !found.is_empty() && files == Files::read(settings, server) {
+        let mut all = lock(&KNOWN);
+        if all.len() >= KNOWN_MAX {
+            all.clear();
+        }
+        all.extend(found.into_iter().map(|(name, value)| (files.key(name), value)));
+    }
+    values
+}
+
+/// What determines the answers of `postgres -C`.
+#[derive(PartialEq)]
+struct Files {
+    program: (PathBuf, Option<SystemTime>),
+    /// Each file with its contents, if it can be read.
+    contents: Vec<(PathBuf, Option<Vec<u8>>)>,
+}
+
+impl Files {
+    fn read(settings: &Settings, server: &Server) -> Files {
+        let program = server.program("postgres");
+        let modified = program.metadata().and_then(|meta| meta.modified()).ok();
+        let paths =
+            main_files(settings).into_iter().flat_map(|it| with_included(it, Syntax::Settings));
+        let contents =
+            paths.map(|path| (fs::read(&path).ok(), path)).map(|(text, path)| (path, text));
+        Files { program: (program, modified), contents: contents.collect() }
+    }
+
+    /// Identifies the lines that may concern this setting, and all lines for an empty name.
+    fn key(&self, name: &str) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (name, &self.program).hash(&mut hasher);
+        for (path, text) in &self.contents {
+            let concerns = |line: &&[u8]| begins_with(line, name) || begins_with(line, "include");
+            (path, text.is_some(), Vec::from_iter(lines(text).filter(concerns))).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+}
+
+fn lines(text: &Option<Vec<u8>>) -> impl Iterator<Item = &[u8]> {
+    text.iter().flat_map(|text| text.split(|byte| *byte == b'\n'))
+}
+
+fn begins_with(line: &[u8], word: &str) -> bool {
+    let first = line.trim_ascii_start().get(..word.len());
+    first.is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// The values of those settings whose lines contain `part`. The others need no process.
+pub fn values_with<'a>(
+    settings: &Settings,
+    server: &Server,
+    names: &[&'a str],
+    part: &str,
+) -> Vec<(&'a str, String)> {
+    let files = Files::read(settings, server);
+    let is_set = |name: &&&str| {
+        let mut all = files.contents.iter().flat_map(|(_, text)| lines(text));
+        all.any(|line| begins_with(line, name) && String::from_utf8_lossy(line).contains(part))
+    };
+    let read = |name: &&'a str| Some((*name, value(settings, server, name).ok()?));
+    names.iter().filter(is_set).filter_map(read).collect()
+}
+
+/// `postgresql.conf` and `postgresql.auto.conf`, in the order in which the server reads them.
+pub fn main_files(Settings { data, config_file, .. }: &Settings) -> [PathBuf; 2] {
+    let main = config_file.clone().unwrap_or_else(|| data.join("postgresql.conf"));
+    [main, data.join(auto_conf::FILE)]
 }
 
 /// A setting in the configuration files, whether the server runs or not.

@@ -17,8 +17,7 @@ use super::unloaded::setting_trees;
 use crate::base::files::{read_json, replace};
 use crate::base::settings::Settings;
 use crate::base::threads;
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 
 /// The file in the state directory.
 const FILE: &str = "settings.json";

@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use pgraft::cluster::WalPosition;
 use pgraft::repair::Primary;
-use pgraft::timeline_history::{ends_at_target, file_name, of_file_name};
+use pgraft::repair::start::Histories;
+use pgraft::timeline_history::{ends_at_target, file_name, is_placeholder, of_file_name};
 use pgraft::wal_files::{history_of, is_segment_name};
 
 use super::server::Server;
@@ -25,10 +27,11 @@ pub fn received(data: &Path) -> impl Iterator<Item = u32> {
 }
 
 /// The timelines after `timeline` that have a history file.
-pub fn after(data: &Path, timeline: u32) -> Vec<WalPosition> {
+pub fn after(data: &Path, timeline: u32) -> Histories {
     let later = names(data).filter_map(|name| of_file_name(&name)).filter(|it| *it > timeline);
     let read = |timeline| WalPosition { timeline, lsn: 0, history: history_of(data, timeline) };
-    later.map(read).filter(|later| !later.history.is_empty()).collect()
+    let later = later.map(read).filter(|later| !later.history.is_empty()).collect();
+    Histories { later, last_received: received(data).max() }
 }
 
 /// Whether `timeline` has begun at the recovery target of a restore.
@@ -38,14 +41,22 @@ pub fn is_of_restore(daemon: &Daemon, server: &Server, timeline: u32) -> bool {
     text.is_some_and(|text| ends_at_target(&text))
 }
 
-/// Returns the `timelines` that this standby has not received, and whose history contradicts that
-/// of the primary. Returns none in a standby site, or if the primary's history cannot be read.
-pub fn foreign(daemon: &Daemon, primary: &Primary, timelines: &[WalPosition]) -> Vec<u32> {
-    let last = received(&daemon.settings.data).max();
-    let later = || timelines.iter().filter(|it| Some(it.timeline) > last);
-    if later().next().is_none() || daemon.state.get().site.follows {
-        return Vec::new();
-    }
-    let Ok(real) = primary::timeline(daemon, primary) else { return Vec::new() };
-    later().filter(|it| real.contradicts(it)).map(|it| it.timeline).collect()
+/// Whether this standby has the history of a timeline that it has not received, and that
+/// contradicts the history of the primary. False in a standby site, or if that cannot be read.
+pub fn has_foreign(daemon: &Daemon, primary: &Primary) -> bool {
+    let histories = after(&daemon.settings.data, 1);
+    (histories.unreceived().next().is_some() && !daemon.state.get().site.follows)
+        && primary::timeline(daemon, primary).is_ok_and(|real| !histories.foreign(&real).is_empty())
+}
+
+/// The timeline of each history file that was there before `asked`, and whether the file is a
+/// placeholder. A server may be about to follow a timeline whose history it has just received.
+pub fn before(data: &Path, asked: SystemTime) -> Vec<(u32, bool)> {
+    const MARGIN: Duration = Duration::from_secs(1);
+    let read = |timeline| {
+        let path = data.join("pg_wal").join(file_name(timeline));
+        path.metadata().ok()?.modified().ok().filter(|at| *at + MARGIN < asked)?;
+        Some((timeline, read_text(&path).ok()?.is_some_and(|text| is_placeholder(&text))))
+    };
+    names(data).filter_map(|name| read(of_file_name(&name)?)).collect()
 }

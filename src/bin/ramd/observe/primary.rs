@@ -9,18 +9,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use pgraft::cluster::{Address, Switch, WalPosition};
+use pgraft::cluster::{Address, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
 use pgraft::repair::{Primary, trusts_leader};
 use pgraft::shmem::NodeState;
-use pgraft::timeline_history;
 use pgraft::wal_files::segment_of;
 
 use super::control_data;
 use super::recovery::Startup;
 use super::server::Server;
-use super::site::ask_other;
+use super::site::{ask_other, history};
 use super::snapshot::Snapshot;
 use super::sql::{Client, Row, Target, first_value, query};
 use crate::base::daemon::Daemon;
@@ -179,19 +178,6 @@ pub fn ask_again(daemon: &Daemon, primary: &Primary) -> std::result::Result<Prim
 pub fn timeline(daemon: &Daemon, primary: &Primary) -> Result<WalPosition> {
     let history = history(daemon, &primary.address, primary.timeline)?;
     Ok(WalPosition { timeline: primary.timeline, lsn: 0, history })
-}
-
-/// The history of a timeline that the server at an address has.
-pub fn history(daemon: &Daemon, address: &Address, timeline: u32) -> Result<Vec<Switch>> {
-    if timeline <= 1 {
-        return Ok(Vec::new());
-    }
-    let file = timeline_history::file_name(timeline);
-    let sql = format!("SELECT pg_read_file('pg_wal/{file}')");
-    let rows =
-        query(&Target::member(daemon, address), &sql, TIMEOUT).map_err(Error::query(address))?;
-    timeline_history::parse(&first_value(rows).unwrap_or_default())
-        .ok_or(Error::TimelineHistory { file })
 }
 
 pub fn has_wal_from(daemon: &Daemon, primary: &Primary, Lsn(lsn): Lsn) -> Result<bool> {

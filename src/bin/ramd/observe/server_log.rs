@@ -1,29 +1,29 @@
-//! The messages that the server logged while it started, or when it ended.
+//! Why the server has ended: pgraft's record of that, and the messages in the server's log. These
+//! may be in any language, so they are only shown to the user.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
+use pgraft::numbered::Numbered;
+use pgraft::repair::start::Ending;
+use pgraft::server::{FAILURE_FILE, Failure};
 
 /// How much of the end of the log is read.
 const BYTES_MAX: u64 = 16 << 10;
 
-/// The errors of pgraft in a start after which only a copy helps.
-pub const BEYOND_REWIND: [&str; 3] = [OWN_WAL, LOST_FILES, COPIED_DATABASE];
-
-pub fn lasting_cause(line: &str) -> Option<&'static str> {
-    BEYOND_REWIND.into_iter().find(|cause| line.contains(cause))
+/// The error that pgraft has recorded since the last start.
+pub fn ending(data: &Path) -> Option<Ending> {
+    let bytes = fs::read(data.join(FAILURE_FILE)).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let (kind, message) = text.lines().next()?.split_once(' ')?;
+    Some(Ending { kind: Failure::from_name(kind)?, message: message.to_owned() })
 }
 
 /// A line begins with the time.
 pub fn without_prefix(line: &str) -> &str {
     line.split_once("FATAL:").map_or(line, |(_, rest)| rest.trim())
-}
-
-pub fn lacks_space(line: &str) -> bool {
-    line.contains("No space left")
 }
 
 pub fn length(log: &Path) -> u64 {
@@ -52,7 +52,8 @@ pub fn collected_since(data: &Path, since: SystemTime) -> Option<String> {
     Some(logged_since(&data.join(file), 0))
 }
 
-/// The line that says why the server ended.
+/// The line that says why the server ended before it had loaded pgraft; the last one if the log is
+/// translated.
 pub fn fatal_line(text: &str) -> Option<&str> {
     let is_fatal = |line: &&str| {
         // The postmaster reports contradictory settings with its name instead of a severity.
@@ -61,30 +62,10 @@ pub fn fatal_line(text: &str) -> Option<&str> {
         // Clients that connect before the server is ready get such an error, too.
         fatal && !line.contains("the database system is")
     };
-    let line = text.lines().rfind(is_fatal)?;
+    let line = text.lines().rfind(is_fatal).or(text.lines().next_back())?;
     // The line of another error in the files is not shown, because it may have a secret value.
     let missing = text.lines().rfind(|it| it.contains("could not open configuration file"));
     Some(missing.filter(|_| line.ends_with("contains errors")).unwrap_or(line))
-}
-
-/// The error with which the replay has ended the server after its last start, if it has.
-pub fn replay_error(data: &Path, log: &Path) -> Option<String> {
-    let started = fs::metadata(data.join("postmaster.opts")).ok()?.modified().ok()?;
-    // `current_logfiles` may be written before or after `postmaster.opts`.
-    let text = collected_since(data, started - Duration::from_secs(1)).or_else(|| {
-        let is_recent = fs::metadata(log).ok()?.modified().ok()? >= started;
-        is_recent.then(|| logged_since(log, 0))
-    })?;
-    error_of_startup_process(&text).map(str::to_owned)
-}
-
-/// Returns the error without the prefix of its line.
-fn error_of_startup_process(text: &str) -> Option<&str> {
-    let last_run = text.rsplit("starting PostgreSQL").next()?;
-    let (before, end) = last_run.rsplit_once("startup process (PID ")?;
-    end.lines().next().filter(|it| it.contains("exit code 1") || it.contains("signal 6"))?;
-    let line = fatal_line(before)?;
-    line.split_once("FATAL:").or(line.split_once("PANIC:")).map(|(_, error)| error.trim())
 }
 
 #[cfg(test)]
@@ -102,7 +83,7 @@ mod tests {
         let full = "[9] PANIC:  could not write to file \"pg_wal/xlogtemp.9\": No space left";
         let log = format!("[1] FATAL:  sorry\n{full}\n{REFUSED}");
         assert_eq!(fatal_line(&log), Some(full));
-        assert_eq!(fatal_line(REFUSED), None);
+        assert_eq!(fatal_line("LOG:  x\nВАЖНО:  y\n"), Some("ВАЖНО:  y"));
     }
 
     #[test]
@@ -113,13 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn only_an_error_of_the_last_startup_process_has_ended_the_replay() {
-        let log = |end: &str| format!("[7] FATAL:  no disk\n{REFUSED}[1] LOG:  {end}\n");
-        let failed = log("startup process (PID 7) exited with exit code 1");
-        assert_eq!(error_of_startup_process(&failed), Some("no disk"));
-        let killed = log("startup process (PID 7) was terminated by signal 9: Killed");
-        for other in [failed + "[2] LOG:  starting PostgreSQL", killed, log("shut down")] {
-            assert_eq!(error_of_startup_process(&other), None, "{other}");
-        }
+    fn only_a_recorded_error_is_an_ending() {
+        let data = tempfile::tempdir().unwrap();
+        let read = |text: &str| {
+            fs::write(data.path().join(FAILURE_FILE), text).unwrap();
+            ending(data.path()).map(|it| (it.kind, it.message))
+        };
+        assert_eq!(read("\n\n\n"), None);
+        assert_eq!(read("space kein Platz\n\n"), Some((Failure::Space, "kein Platz".to_owned())));
     }
 }

@@ -3,24 +3,29 @@
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::mpsc::channel;
+use std::time::Duration;
 
 use pgraft::cluster::site::SERVERS_MAX;
 use pgraft::cluster::{Address, Impairment, Roles, Site, SiteRole, Source, Switch};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
 use pgraft::repair::site::SiteView;
+use pgraft::repair::site::addresses::reachable;
 use pgraft::site_proof;
 use pgraft::sys::random_bytes;
 use pgraft::text::hex;
+use pgraft::timeline_history;
 
+use super::control_data;
 use super::server::Server;
 use super::sql::{Row, Target, first_value, query};
-use super::{control_data, primary};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 use crate::base::threads;
 use crate::model::state::KnownSite;
 
+/// For a server that has just responded.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lease is checked before the state is read, so the state has every completed change.
 const SQL: &str = "\
     SELECT pgraft_is_leader(); \
@@ -63,6 +68,19 @@ pub fn ask(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
     best
 }
 
+/// The history of a timeline that the server at an address has.
+pub fn history(daemon: &Daemon, address: &Address, timeline: u32) -> Result<Vec<Switch>> {
+    if timeline <= 1 {
+        return Ok(Vec::new());
+    }
+    let file = timeline_history::file_name(timeline);
+    let sql = format!("SELECT pg_read_file('pg_wal/{file}')");
+    let rows = query(&Target::member(daemon, address), &sql, HISTORY_TIMEOUT)
+        .map_err(Error::query(address))?;
+    timeline_history::parse(&first_value(rows).unwrap_or_default())
+        .ok_or(Error::TimelineHistory { file })
+}
+
 /// Answers [`pgraft::repair::Question::SiteHasOtherServer`].
 pub fn has_other_server(daemon: &Daemon) -> bool {
     let members = daemon.state.get().members.into_iter();
@@ -89,7 +107,7 @@ fn is_locked(daemon: &Daemon, server: &Address) -> bool {
 /// [`ask`], with what the server tells about timelines and subscriptions.
 pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
     let view = ask(daemon, servers)?;
-    let history = primary::history(daemon, &view.address, view.timeline).unwrap_or_default();
+    let history = history(daemon, &view.address, view.timeline).unwrap_or_default();
     let target = Target::member(daemon, &view.address);
     let last = match query(&target, "SELECT pgraft_last_timeline()", daemon.settings.probe_timeout)
     {
@@ -233,16 +251,6 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
             ..Roles::default()
         },
     })
-}
-
-/// The address of a server for this machine, if the server at `asked` has named it. The first node
-/// of a cluster calls itself `localhost` until another node connects to it, unless it has
-/// `raft_advertise_address`.
-pub fn reachable(named: Address, asked: &Address) -> Address {
-    match named.host() {
-        "localhost" => Address::new(asked.host(), named.port()).unwrap_or(named),
-        _ => named,
-    }
 }
 
 fn addresses(list: &str) -> Vec<Address> {

@@ -17,8 +17,7 @@ use super::server::{Postmaster, Server};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, SqlError};
 use crate::base::threads;
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 
 /// Settings of the role or the database that would make ramd's statements fail.
 const OPTIONS: &str = "-c search_path=pg_catalog -c default_transaction_isolation=read\\ committed \

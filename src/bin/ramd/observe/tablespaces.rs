@@ -36,7 +36,7 @@ impl Space {
             let check =
                 move || links(&data).iter().filter_map(|it| Disk::of(it)).any(Disk::is_full);
             (self.began, self.check) =
-                (Some(Instant::now()), threads::ask("ramd check", check).ok());
+                (Some(Instant::now()), threads::ask("ramd query", check).ok());
         }
         self.is_any_full
     }

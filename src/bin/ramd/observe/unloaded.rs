@@ -11,6 +11,7 @@ use pgraft::config::SecuritySettings;
 use pgraft::config_files::{Syntax, Tree, with_included};
 use pgraft::server::auto_conf;
 
+use super::configuration::main_files;
 use super::sql::{Target, query};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
@@ -97,11 +98,6 @@ pub fn change_times(settings: &Settings) -> Vec<Option<(i64, i64)>> {
 /// `postgresql.conf` and `postgresql.auto.conf`, in the order in which the server reads them.
 pub fn setting_trees(settings: &Settings) -> [Tree; 2] {
     main_files(settings).map(|main| Tree::read(main, Syntax::Settings))
-}
-
-fn main_files(Settings { data, config_file, .. }: &Settings) -> [PathBuf; 2] {
-    let main = config_file.clone().unwrap_or_else(|| data.join("postgresql.conf"));
-    [main, data.join(auto_conf::FILE)]
 }
 
 #[cfg(test)]

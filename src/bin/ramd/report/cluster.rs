@@ -11,9 +11,8 @@ use super::problems::{self, Views};
 use super::status::Status;
 use super::successor::best;
 use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict, Writes};
-use crate::model::finding::{Finding, Severity};
 use crate::model::member::{Member, Role, State};
-use crate::model::problem::{Problem, found};
+use crate::model::problem::{Finding, Problem, Severity, found};
 use crate::model::reporter::Reporter;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
@@ -66,6 +65,7 @@ impl Cluster {
             primary_id: page.and_then(|page| id(page.primary_id)),
             has_quorum: page.is_some_and(|page| page.has_quorum),
             scheduled,
+            restart: None,
             reported_by: Reporter::new(status),
             site: SiteState::of(status),
             ..Cluster::default()

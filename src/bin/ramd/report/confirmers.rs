@@ -1,18 +1,18 @@
 //! Whether a change of roles, settings or members leaves enough standbys that confirm commits.
 
+use std::iter::successors;
+
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
 use pgraft::cluster::{Demand, SettingValues};
 use pgraft::config::Config;
 use pgraft::primary::goal::demanded;
 
-use super::forecast::misses_wal;
 use super::successor::best;
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
 use crate::model::member::{Member, RoleValues, State, Trouble};
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 
 /// Whether the roles let commits on `primary` wait for `member`. `spans_zones`: only standbys in
 /// other zones count.
@@ -165,6 +165,22 @@ pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bo
 
 fn is_named(member: &Member, node: &str) -> bool {
     member.name == node || node.parse() == Ok(member.id)
+}
+
+/// Whether a standby has received nothing for seconds, although its source should have more.
+pub fn misses_wal(cluster: &Cluster, member: &Member) -> bool {
+    (member.is_cut_off && member.lag > Some(0))
+        && (cluster.has_quorum && !cascades_from_archive(cluster, member))
+}
+
+/// Whether the member's WAL passes through another standby that follows only the archive.
+pub fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
+    let source_of = |standby: &&Member| {
+        let name = standby.roles.replicate_from.as_ref()?;
+        cluster.members.iter().find(|it| it.name == *name && !it.is_primary())
+    };
+    let mut sources = successors(source_of(&member), source_of).take(cluster.members.len());
+    sources.any(|it| it.roles.replicate_from.as_deref() == Some("archive"))
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@ use pgraft::cluster::settings::{AUTH_FILES, SHARED_KEYS};
 use pgraft::server::settings::STANDBY_LIMITS;
 
 use crate::model::answer::Examination;
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 
 /// Larger differences between clocks make logs and histories hard to read.
 const CLOCK_MS_MAX: i64 = 1000;

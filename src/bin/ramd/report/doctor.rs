@@ -4,9 +4,8 @@ use super::advice::DOCTOR;
 use super::forecast::{self, MORE_CONFIRMERS, NAMED_ADVICE, is_outage, without_primary};
 use super::inventory::Inventory;
 use super::successor::{Obstacle, none_by_roles, obstacle};
-use crate::model::cluster::Cluster;
-use crate::model::finding::{Finding, Severity};
-use crate::model::problem::{Problem, found};
+use crate::model::cluster::{Cluster, Writes};
+use crate::model::problem::{Finding, Problem, Severity, found};
 
 /// For the primary: each standby whose loss would stop commits, and a failover to each candidate.
 pub fn of_primary(inventory @ Inventory { cluster, .. }: &Inventory) -> Vec<Finding> {
@@ -41,7 +40,12 @@ pub fn of_cluster(cluster: &Cluster) -> Vec<Finding> {
 }
 
 /// The findings of `status` that the nodes have not reported themselves, with more details.
-pub fn of_status(mut status: Vec<Finding>, own: &[Finding]) -> Vec<Finding> {
+pub fn of_status(cluster @ Cluster { verdict, .. }: &Cluster, own: &[Finding]) -> Vec<Finding> {
+    let mut status = cluster.findings.clone();
+    let lacks_verdict = status.iter().all(|it| it.kind != Problem::NoWrites);
+    if verdict.writes == Writes::None && lacks_verdict && !cluster.is_standby_site() {
+        status.insert(0, found::NoWrites(&verdict.text, &verdict.command));
+    }
     let repeats = |it: &Finding, own: &Finding| match it.kind {
         Problem::StandbyRefused | Problem::RamdRefused => own.kind == Problem::NoConnection,
         Problem::ArchivingFails => own.kind == Problem::ArchiverFails,

@@ -2,21 +2,21 @@
 //! runs, switchovers and restarts all ask here, so none overlooks what another knows.
 
 use std::cmp::Reverse;
-use std::iter::successors;
 
 use pgraft::cluster::Impairment;
 use pgraft::repair::site::Until;
 
 use super::advice::resume_replay;
-use super::confirmers::{commits_alone, confirms, lacks_confirmers, lacks_named, needed};
+use super::confirmers::{
+    cascades_from_archive, commits_alone, confirms, lacks_confirmers, lacks_named, needed,
+};
 use super::inventory::{Inventory, Outlook};
 use super::plan::losses;
 use super::problems::{lacks_for_clients, names};
 use crate::model::checks::{LoginFailure, Refusal};
 use crate::model::cluster::Cluster;
-use crate::model::finding::{Finding, Severity};
 use crate::model::member::Member;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, Severity, found};
 
 pub const MORE_CONFIRMERS: &str =
     "Let another standby confirm commits, or set synchronous_mode_strict = false.";
@@ -227,22 +227,6 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
 /// Whether no client could commit after this.
 pub fn is_outage(finding: &Finding) -> bool {
     finding.severity == Severity::Outage
-}
-
-/// Whether a standby has received nothing for seconds, although its source should have more.
-pub fn misses_wal(cluster: &Cluster, member: &Member) -> bool {
-    (member.is_cut_off && member.lag > Some(0))
-        && (cluster.has_quorum && !cascades_from_archive(cluster, member))
-}
-
-/// Whether the member's WAL passes through another standby that follows only the archive.
-fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
-    let source_of = |standby: &&Member| {
-        let name = standby.roles.replicate_from.as_ref()?;
-        cluster.members.iter().find(|it| it.name == *name && !it.is_primary())
-    };
-    let mut sources = successors(source_of(&member), source_of).take(cluster.members.len());
-    sources.any(|it| it.roles.replicate_from.as_deref() == Some("archive"))
 }
 
 #[cfg(test)]

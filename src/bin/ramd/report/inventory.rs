@@ -9,7 +9,7 @@ use super::plan::losses::Slots;
 use super::status::Status;
 use crate::model::checks::Readiness;
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
+use crate::model::problem::Finding;
 use crate::observe::in_force::InForce;
 
 #[derive(Clone, Debug)]

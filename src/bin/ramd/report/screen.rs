@@ -157,11 +157,15 @@ fn notes(cluster: &Cluster, time: fn(u64) -> String) -> Vec<Vec<String>> {
         let (version, nodes) = (&upgrade.version, upgrade.waits_for.join(", "));
         format!("version {version} begins once pgraft {version} runs on {nodes}")
     });
+    let restart = cluster.restart.iter().map(|it| {
+        let name = cluster.member(it.node_id).map_or("", |member| &member.name);
+        format!("rolling restart: at {name}, {} of {} done", it.done, it.total)
+    });
     let all = [
         Vec::from_iter(sites(cluster)),
         roles::summary(cluster),
         Vec::from_iter(followers.map(|names| format!("followers: {names}"))),
-        planned.collect(),
+        planned.chain(restart).collect(),
         upgrade.collect(),
     ];
     all.into_iter().filter(|lines| !lines.is_empty()).collect()

@@ -5,8 +5,7 @@ use pgraft::cluster::SiteRole;
 use super::advice::DOCTOR;
 use super::status::Status;
 use crate::model::cluster::SiteState;
-use crate::model::finding::Finding;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 
 impl SiteState {
     /// `None` for a cluster without another site.
@@ -23,7 +22,11 @@ impl SiteState {
 
     /// What is wrong between the sites.
     pub fn problem(&self) -> Option<Finding> {
-        if !self.link.error.is_empty() {
+        if self.role == Some(SiteRole::Drill) {
+            return Some(found::InDrill());
+        } else if self.link.other_role == Some(SiteRole::Drill) {
+            return Some(found::OtherSiteInDrill(&self.other));
+        } else if !self.link.error.is_empty() {
             let next = match self.follows() {
                 _ if self.link.is_refused => DOCTOR,
                 true => "pgraftctl site promote --dry-run",

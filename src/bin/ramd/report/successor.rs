@@ -4,9 +4,8 @@ use pgraft::cluster::Roles;
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
 use crate::model::member::{Member, Role};
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 
 /// Why a member is not promoted automatically, from the least serious reason on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

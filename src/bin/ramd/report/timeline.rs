@@ -177,7 +177,9 @@ fn done(name: &str, event: &Event, result: &str, loses_nothing: bool) -> Option<
             (Mood::Neutral, format!("{name}: {} ({})", event.name, event.detail))
         }
         "add_node" | "remove_node" | "join" | "set_settings" | "promote_site" | "demote_site"
-        | "detach_site" | "acknowledge" => (Mood::Neutral, format!("{name}: {}", event.detail)),
+        | "detach_site" | "drill_site" | "restart_all" | "cancel_restart" | "acknowledge" => {
+            (Mood::Neutral, format!("{name}: {}", event.detail))
+        }
         // Others show as changes.
         _ => return None,
     })

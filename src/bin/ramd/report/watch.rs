@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use pgraft::cluster::{Address, Impairment, PgRole};
+use pgraft::cluster::{Address, Impairment, PgRole, SiteRole};
 use pgraft::shmem::{FenceMode, MemberView};
 
 use crate::model::cluster::Lineage;
@@ -109,8 +109,10 @@ fn seen_on(page: &Page, info: Option<&ServerInfo>, now_ns: u64) -> Watch {
                     && it.impairment != Some(Impairment::ReplayPaused)
             })
     };
+    // Clients stay away from the site of a drill.
+    let is_standby_site = page.site.role != SiteRole::Primary;
     let state = match () {
-        () if !leads || page.site.follows() => State::None,
+        () if !leads || is_standby_site => State::None,
         () if page.leaving != 0 => State::Leaving,
         () if has_lease => State::Ready,
         () => State::None,
@@ -125,7 +127,7 @@ fn seen_on(page: &Page, info: Option<&ServerInfo>, now_ns: u64) -> Watch {
         lineage: Lineage(page.lineage),
         recovered_unix_ms: page.recovered_ms,
         other_site: page.site.other.clone(),
-        is_standby_site: page.site.follows(),
+        is_standby_site,
         generation: page.site.generation,
         epoch: page.epoch,
         announcement: if state == State::Leaving { page.leaving } else { 0 },

@@ -85,6 +85,8 @@ pub static COMMANDS: &[Command] = &[
     line("restart --all", Any, ""),
     line("restart --all --in-place", Any, ""),
     line("restart --pending", Any, ""),
+    line("restart --watch", Any, ""),
+    line("restart --cancel", Any, ""),
     line("reload NODE", Any, ""),
     line("reload --all", Any, ""),
     line("reinit NODE", Copies, ""),
@@ -123,6 +125,7 @@ pub static COMMANDS: &[Command] = &[
     line("site promote", Promotes, ""),
     line("site demote", Any, ""),
     line("site demote --follow SERVER", Any, ""),
+    line("site drill --end", Any, ""),
     line("site detach", Any, "site demote --follow SERVER"),
 ];
 

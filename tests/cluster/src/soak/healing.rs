@@ -104,9 +104,10 @@ impl Soak<'_> {
 
     fn take_back(&mut self) -> Result<()> {
         if let Some(at) = self.round.drill {
-            let (loss, server) = (self.round.loss, self.node(self.other_site(at)[0]).pg_address());
-            let (code, _) = self.change(at, &format!("site demote --follow {server} --force"))?;
-            (self.round.loss, self.round.drill) = (loss, Some(at).filter(|_| code != 0));
+            let loss = self.round.loss;
+            let (code, text) = self.change(at, "site drill --end")?;
+            let goes_on = code != 0 && !text.contains("is not in a drill");
+            (self.round.loss, self.round.drill) = (loss, Some(at).filter(|_| goes_on));
         }
         for (at, on, command) in std::mem::take(&mut self.round.undo).into_iter().rev() {
             if !self.undo(at, on, command)? {

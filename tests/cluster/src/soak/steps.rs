@@ -485,13 +485,11 @@ impl Soak<'_> {
 
     /// "A drill" in second-site.md. The next steps of the round happen during the drill.
     fn drill(&mut self, random: &mut Random) -> Result<()> {
-        let (own, other) = (self.primary(), self.other_site(self.primary()));
+        let other = self.other_site(self.primary());
         self.writers.iter().for_each(|writers| writers.avoid(&other));
         let at = random.pick(&other);
-        self.insist(at, "site detach")?;
-        self.insist(own, "site detach")?;
         let loss = self.round.loss;
-        self.insist(at, "site promote --force")?;
+        self.insist(at, "site drill")?;
         (self.round.loss, self.round.drill, self.round.replaces_data) = (loss, Some(at), true);
         Ok(())
     }

@@ -1,8 +1,10 @@
 //! The faults. Each seed has its own rates, of which some are 0.
 
+use pgraft::cluster::Switch;
 use pgraft::random::Random;
 
 use super::World;
+use super::server::Ailment;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -10,6 +12,9 @@ enum Fault {
     KillRamd,
     /// The same in the middle of a repair.
     InterruptRepair,
+    /// The same in the middle of a turn of a rolling restart.
+    InterruptRestart,
+    Ail,
     PowerCut,
     /// A power cut of all machines of a site.
     LoseSite,
@@ -21,10 +26,18 @@ enum Fault {
     RemoveWal,
     DamageControl,
     SpoilRewind,
+    /// A new machine takes the place of a standby.
+    Replace,
+    /// A standby gets the history file of a test restore.
+    StrayHistory,
 }
 
 /// Each fault with the fewest ticks between two of them, on average.
-const FAULTS: [(Fault, u64); 11] = [
+const FAULTS: [(Fault, u64); 15] = [
+    (Fault::InterruptRestart, 3),
+    (Fault::Ail, 60),
+    (Fault::Replace, 300),
+    (Fault::StrayHistory, 60),
     (Fault::KillServer, 40),
     (Fault::KillRamd, 40),
     (Fault::InterruptRepair, 5),
@@ -110,6 +123,32 @@ impl World {
             Fault::KillServer => machine.crash(),
             Fault::KillRamd => machine.ramd = None,
             Fault::InterruptRepair => drop(machine.ramd.take_if(|ramd| ramd.is_busy())),
+            Fault::InterruptRestart => drop(machine.ramd.take_if(|ramd| ramd.runner.is_busy())),
+            Fault::Ail if machine.takes_clients() => {
+                use Ailment::*;
+                let all = [
+                    Hangs,
+                    AwaitsPassphrase,
+                    ShutsDownForEver,
+                    FailsLogins,
+                    LacksPgraft,
+                    HasBadSettings,
+                ];
+                machine.ailment = Some(self.random.pick(&all));
+            }
+            Fault::Replace
+                if is_spare && machine.is_receiving && machine.progress == Default::default() =>
+            {
+                (machine.data.lacks_control, machine.data.is_empty) = (true, true);
+                (machine.is_joining, machine.is_stopped_by_user) = (true, false);
+                self.switch_off(at);
+            }
+            Fault::StrayHistory if machine.data.is_standby => {
+                let mut stray = machine.data.timeline();
+                stray.history.push(Switch { timeline: stray.timeline, ends: 1 });
+                stray.timeline += 1;
+                machine.data.histories.entry(stray.timeline).or_insert(stray);
+            }
             Fault::PowerCut => self.switch_off(at),
             Fault::LoseSite => self.members(site).into_iter().for_each(|at| self.switch_off(at)),
             Fault::Cut => machine.is_cut = true,
@@ -121,7 +160,7 @@ impl World {
                 machine.data.lacks_control = true;
                 self.switch_off(at);
             }
-            Fault::DamageControl => {}
+            Fault::DamageControl | Fault::Ail | Fault::Replace | Fault::StrayHistory => {}
             Fault::SpoilRewind => machine.data.defies_rewind = Some(self.random.coin()),
         }
     }

@@ -2,16 +2,21 @@
 //! repair or of a command is an event, and ramd may end between any two, or within one.
 //!
 //! [`crate::World`] shows that Raft and the failover work. Here, a site has one log that a majority
-//! changes at once, and a failover is one step (`site`). `server` has what PostgreSQL does, `ramd`
-//! and `steps` what ramd does, `operator` the commands of people, and `rules` the checks.
+//! changes at once, and a failover is one step (`site`). `server` has what PostgreSQL does,
+//! `operator` the commands of people, and `rules` the checks. ramd's decisions are the real ones:
+//! `ramd` runs them, and `turn`, `steps`, `search`, `upkeep` and `rolling` execute their steps.
 
 mod faults;
 mod operator;
 mod ramd;
+mod rolling;
 mod rules;
+mod search;
 mod server;
 mod site;
 mod steps;
+mod turn;
+mod upkeep;
 
 use std::collections::BTreeSet;
 
@@ -25,7 +30,7 @@ use faults::Faults;
 use operator::Operator;
 use ramd::Ramd;
 use rules::Rules;
-use server::{Directory, Segment};
+use server::{Ailment, Directory, Segment};
 use site::Log;
 
 /// In a tick, each process may do one step.
@@ -45,6 +50,9 @@ struct Machine {
     is_cut: bool,
     /// Its server runs.
     runs: bool,
+    /// The number of its starts.
+    postmaster: i32,
+    ailment: Option<Ailment>,
     /// Its server has received WAL in this tick, or has all.
     is_receiving: bool,
     /// A copy replaces its data, so its server receives no WAL.
@@ -58,6 +66,9 @@ struct Machine {
     copy: Option<Directory>,
     // ramd's state directory.
     progress: Progress,
+    is_joining: bool,
+    is_stopped_by_user: bool,
+    knows_pause: bool,
     has_saved_files: bool,
     unarchived: BTreeSet<Segment>,
     ramd: Option<Box<Ramd>>,
@@ -76,11 +87,24 @@ struct World {
     faults: Faults,
     operator: Operator,
     rules: Rules,
+    /// `None`: nobody asks for it.
+    reached: Option<BTreeSet<String>>,
 }
 
 /// Plays a seed. Panics if a rule is violated.
 pub fn run(seed: u64, aloud: bool) -> Outcome {
-    let mut world = World::new(Random::new(seed), aloud);
+    let world = play(World::new(Random::new(seed), aloud));
+    let (steps, world_ns) = (world.trace.steps, (world.now_ms - BEGIN_MS) * 1_000_000);
+    Outcome { stats: Stats { seeds: 1, steps, world_ns, ..world.stats }, hash: world.trace.hash() }
+}
+
+/// The kinds of actions and steps that a seed reaches, such as `action Start`.
+pub fn reached(seed: u64) -> BTreeSet<String> {
+    let world = World { reached: Some(BTreeSet::new()), ..World::new(Random::new(seed), false) };
+    play(world).reached.unwrap_or_default()
+}
+
+fn play(mut world: World) -> World {
     let until = BEGIN_MS + 1000 * world.random.between(30, 300);
     while world.now_ms < until {
         world.strike();
@@ -98,8 +122,7 @@ pub fn run(seed: u64, aloud: bool) -> Outcome {
         world.tick();
     }
     world.check_end();
-    let (steps, world_ns) = (world.trace.steps, (world.now_ms - BEGIN_MS) * 1_000_000);
-    Outcome { stats: Stats { seeds: 1, steps, world_ns, ..world.stats }, hash: world.trace.hash() }
+    world
 }
 
 impl World {
@@ -123,6 +146,7 @@ impl World {
             faults: Faults::of_seed(&mut random),
             operator: Operator::default(),
             rules: Rules::default(),
+            reached: None,
             random,
         };
         world.pair();
@@ -143,6 +167,7 @@ impl World {
         self.random.shuffle(&mut order);
         for at in order {
             self.serve(at);
+            self.watch_return(at);
             // Most steps are short.
             for _ in 0..self.random.below(4) {
                 self.supervise(at);
@@ -178,6 +203,14 @@ impl World {
             )
         };
         self.machines.iter().enumerate().map(line).collect()
+    }
+
+    fn reach(&mut self, group: &str, what: &impl std::fmt::Debug) {
+        if let Some(reached) = &mut self.reached {
+            let text = format!("{what:?}");
+            reached
+                .insert(format!("{group} {}", text.split(['(', ' ']).next().unwrap_or_default()));
+        }
     }
 
     fn note(&self, line: impl FnOnce() -> String) {

@@ -2,6 +2,7 @@
 
 use pgraft::cluster::SiteRole;
 use pgraft::repair::site::{self, Facts, SiteChange, Step};
+use pgraft::repair::turn::{self, Event};
 use pgraft::repair::{Halt, Known};
 
 use super::site::NAMES;
@@ -37,25 +38,55 @@ impl World {
         let habits = (self.random.scaled(20, 600), self.random.coin());
         let (ticks, is_bold) = *self.operator.habits.get_or_insert(habits);
         let at = self.random.index(self.machines.len());
-        let Some(ramd) = self.machines[at].ramd.as_ref().filter(|_| self.random.one_in(ticks))
-        else {
+        if self.machines[at].ramd.is_none() {
             return;
-        };
+        } else if self.random.one_in(ticks) {
+            self.command_server(at);
+        }
+        if self.logs.len() < 2 || !self.random.one_in(ticks) {
+            return;
+        }
         let force = is_bold && self.random.coin();
-        match self.random.below(if self.logs.len() == 2 { 10 } else { 1 }) {
-            0 if !ramd.is_busy() && self.logs[self.machines[at].site].named != at => {
-                self.reinitialize(at);
-            }
-            0 => {}
-            1 if force && self.may_detach() => self.command(at, SiteChange::Detach),
-            1..=3 => self.demote(at, force),
+        match self.random.below(12) {
+            0 if force && self.may_detach() => self.command(at, SiteChange::Detach),
+            0..=2 => self.demote(at, force),
+            3 | 4 => self.command(at, SiteChange::Drill),
+            5 => self.command(at, SiteChange::EndDrill),
             _ => self.command(at, SiteChange::Promote { force }),
         }
     }
 
-    /// A drill needs a primary site. A single server may need the other site to end its repair.
+    /// A command for a server or its cluster.
+    fn command_server(&mut self, at: usize) {
+        use turn::Command::{Reinit, Reload, Restart, Start, Stop};
+        let site = self.machines[at].site;
+        match self.random.below(16) {
+            0 if !self.ramd(at).is_busy() && self.logs[site].named != at => self.order(at, Reinit),
+            0..=3 => self.order(at, Start),
+            4 => {
+                let command = self.random.pick(&[Stop, Restart, Reload]);
+                self.order(at, command);
+            }
+            5 => self.set_pause(site, Some(u64::MAX)),
+            6 => {
+                let end = self.now_ms + self.random.scaled(1000, 100_000);
+                self.set_pause(site, Some(end));
+            }
+            7..=9 => self.set_pause(site, None),
+            10 => self.cancel_restart(site),
+            _ => self.begin_restart(site),
+        }
+    }
+
+    fn order(&mut self, at: usize, command: turn::Command) {
+        self.note(|| format!("{command:?} at m{at}"));
+        self.ramd(at).requests.push_back(Event::Command(command, "a user".to_owned()));
+    }
+
+    /// A detached site needs a primary site to return to. A single server may need the other site
+    /// to end its repair.
     fn may_detach(&self) -> bool {
-        self.logs.iter().any(|log| !log.site.follows())
+        self.logs.iter().any(|log| log.site.role == SiteRole::Primary)
             && (0..2).all(|it| self.members(it).len() > 1)
     }
 
@@ -77,6 +108,14 @@ impl World {
 
     /// Does what `status` and docs/operations/second-site.md advise.
     pub(super) fn follow_the_manual(&mut self) {
+        for at in 0..self.machines.len() {
+            let site = self.machines[at].site;
+            if self.machines[at].is_stopped_by_user && !self.ramd(at).is_busy() {
+                self.order(at, turn::Command::Start);
+            } else if self.logs[site].pause == Some(u64::MAX) {
+                self.set_pause(site, None);
+            }
+        }
         if self.logs.len() < 2 || !self.operator.commands.is_empty() {
             self.operator.next_ms = self.now_ms + PATIENCE_MS;
         }
@@ -93,7 +132,8 @@ impl World {
         let asks = ramds.any(|ramd| ramd.refusal.contains("--force"));
         match (own.role, other.role) {
             (SiteRole::Primary, SiteRole::Primary) if !is_paired => self.demote(at, true),
-            (SiteRole::Primary, _) => {}
+            (SiteRole::Drill, _) => self.command(at, SiteChange::EndDrill),
+            (SiteRole::Primary, _) | (_, SiteRole::Drill) => {}
             (SiteRole::Promoting, _) => self.demote(at, false),
             _ if !is_paired => self.demote(at, false),
             (_, SiteRole::Primary) if asks => {
@@ -153,8 +193,6 @@ impl World {
             }
             Step::Compare(_) => facts.differences.add(heard.map(|()| Vec::new())),
             Step::Set(server, next, primary) => {
-                // The model has no placeholders, for whose sake a site skips timelines.
-                let primary = primary.filter(|(node, _)| *node != 0);
                 let to = machine_at(&server);
                 let arrives = self.reaches(at, to) && (heard.is_ok() || self.random.coin());
                 let done =
@@ -163,7 +201,7 @@ impl World {
                     self.commanded(
                         self.machines[at].site,
                         change,
-                        primary.is_some(),
+                        primary.is_some_and(|(node, _)| node != 0),
                         facts.unix_ms,
                     );
                 }

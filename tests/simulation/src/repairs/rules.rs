@@ -2,11 +2,14 @@
 //! lists the names.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
+use pgraft::cluster::SiteRole;
 use pgraft::repair::Stage;
 use pgraft::repair::site::SiteChange;
 
 use super::World;
+use super::rolling::Watch;
 use super::server::{Directory, Record, Segment};
 use super::site::NAMES;
 
@@ -19,6 +22,9 @@ pub struct Rules {
     pub segments: BTreeSet<Segment>,
     /// For each site, the data with which it was promoted.
     pub inherited: [Directory; 2],
+    /// The timelines that were reserved for drills.
+    pub drills: Vec<RangeInclusive<u32>>,
+    pub restarts: [Watch; 2],
     /// The acknowledged commits that each site has to keep.
     commits: [Vec<Record>; 2],
     /// A person has given up those up to this time.
@@ -35,11 +41,13 @@ impl Default for Rules {
     fn default() -> Rules {
         let inherited = [Directory::new(true), Directory::new(true)];
         let (waiting, segments, commits, given_up_ms, may_both_write) = Default::default();
-        let (forced_ms, timelines) = Default::default();
+        let (forced_ms, timelines, drills, restarts) = Default::default();
         Rules {
             waiting,
             segments,
             inherited,
+            drills,
+            restarts,
             commits,
             given_up_ms,
             may_both_write,
@@ -79,6 +87,11 @@ impl World {
     pub(super) fn check_timeline(&mut self, at: usize, timeline: u32) {
         let is_new = self.rules.timelines.insert((timeline, self.machines[at].data.last()));
         assert!(is_new, "no timeline begins twice at one point: m{at} begins {timeline}");
+        let is_drill = self.logs[self.machines[at].site].site.role == SiteRole::Drill;
+        assert!(
+            is_drill || !self.rules.drills.iter().any(|it| it.contains(&timeline)),
+            "the timelines of a drill belong to it alone: m{at} begins {timeline}"
+        );
     }
 
     /// Checks a promotion, and records which commits a forced command has given up. The command
@@ -93,6 +106,9 @@ impl World {
         let (log, rules) = (&self.logs[site], &mut self.rules);
         match *change {
             SiteChange::Demote { force: true, .. } => rules.given_up_ms[site] = u64::MAX,
+            SiteChange::Drill if names_primary => {
+                rules.inherited[site] = self.machines[log.named].data.clone()
+            }
             // A person has promoted the other site meanwhile, without reaching this one.
             SiteChange::Promote { force: false }
                 if names_primary
@@ -132,8 +148,9 @@ impl World {
 
     pub(super) fn check_fences(&mut self) {
         self.stats.checks += 1;
-        self.rules.may_both_write &= self.logs.iter().all(|log| !log.site.follows());
-        let open = self.logs.iter().filter(|log| self.is_open(log.named)).count();
+        self.rules.may_both_write &= self.logs.iter().all(|log| log.site.role == SiteRole::Primary);
+        let primaries = self.logs.iter().filter(|log| log.site.role == SiteRole::Primary);
+        let open = primaries.filter(|log| self.is_open(log.named)).count();
         assert!(
             open < 2 || self.rules.may_both_write,
             "at most one site accepts writes unless forced: both do"
@@ -143,6 +160,12 @@ impl World {
     pub(super) fn check_start(&self, at: usize) {
         let data = &self.machines[at].data;
         assert!(!data.is_half_repaired(), "a half-repaired directory never starts: m{at}");
+    }
+
+    /// ramd begins an action with this name.
+    pub(super) fn check_pause_is_kept(&mut self, at: usize, name: &str) {
+        let could_know = std::mem::take(&mut self.ramd(at).could_know_pause);
+        assert!(!(could_know && name == "start"), "ramd starts no server in a pause: m{at}");
     }
 
     /// A repair is about to remove the WAL of a server after `fork`.
@@ -196,14 +219,21 @@ impl World {
         else {
             return Some("there is not one primary site".to_owned());
         };
+        if self.logs.iter().any(|log| log.is_restarting() || log.site.role == SiteRole::Drill) {
+            return Some("a rolling restart or a drill goes on".to_owned());
+        }
         let primary = self.logs[site].named;
+        let timeline = self.machines[primary].data.last().timeline;
         let follows = |at: &usize| {
             let machine = &self.machines[*at];
             let is_idle = machine.progress.stage == Stage::None
                 && machine.ramd.as_ref().is_some_and(|ramd| !ramd.is_busy());
             let streams = machine.is_receiving && machine.takes_clients();
             let has_wal = machine.data.last() == self.machines[primary].data.last();
-            is_idle && (self.is_open(*at) || (streams && has_wal))
+            // It could neither follow the next timeline of the other site, nor be promoted.
+            let has_later =
+                machine.site != site && machine.data.histories.range(timeline + 1..).count() > 0;
+            is_idle && !has_later && (self.is_open(*at) || (streams && has_wal))
         };
         let waits = |at: &usize| {
             let machine = &self.machines[*at];
@@ -216,6 +246,8 @@ impl World {
     pub(super) fn check_end(&self) {
         let missing = self.rules.segments.difference(&self.archive).next();
         assert!(missing.is_none(), "the archive gets every segment: it lacks {missing:?}");
+        let drill = self.archive.iter().find(|it| it.is_of_drill);
+        assert!(drill.is_none(), "the archive gets nothing of a drill: it has {drill:?}");
         let data = &self.machines[0].data;
         let lost = (0..2).flat_map(|site| self.rules.kept(site)).find(|it| !data.holds(*it));
         assert!(lost.is_none(), "the last copy of a commit stays unless forced: {lost:?} is gone");

@@ -1,6 +1,6 @@
 //! Data directories, and what their servers do by themselves: commit, stream and archive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgraft::cluster::{SiteRole, Switch, WalPosition};
 use pgraft::lsn::Lsn;
@@ -20,10 +20,22 @@ pub struct Record {
     pub id: u64,
     /// The time of a commit; 0 for other records.
     pub committed_ms: u64,
+    pub is_of_drill: bool,
 }
 
 /// A segment, by its last record.
 pub type Segment = Record;
+
+/// What is wrong with a running server. A restart cures it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ailment {
+    Hangs,
+    AwaitsPassphrase,
+    ShutsDownForEver,
+    FailsLogins,
+    LacksPgraft,
+    HasBadSettings,
+}
 
 /// A data directory.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +45,14 @@ pub struct Directory {
     pub oldest: usize,
     /// The segments that wait for the archive.
     pub ready: BTreeSet<Segment>,
+    /// The history files by their timelines.
+    pub histories: BTreeMap<u32, WalPosition>,
+    /// A slot keeps the WAL that a rewind reads.
+    pub keeps_wal: bool,
+    /// A checkpoint of the former primary has removed that.
+    pub lacks_old_wal: bool,
+    /// It belongs to a new node, which has nothing yet.
+    pub is_empty: bool,
     /// It has `standby.signal`.
     pub is_standby: bool,
     /// Its server has not shut down in order.
@@ -86,6 +106,11 @@ impl Directory {
         WalPosition { lsn: 0, ..self.position() }
     }
 
+    /// A checkpoint that ramd causes while pgraft cannot keep the WAL itself.
+    pub fn checkpoint(&mut self) {
+        self.lacks_old_wal |= !self.is_standby && !self.keeps_wal;
+    }
+
     pub fn is_half_repaired(&self) -> bool {
         self.torn_after.is_some() || self.lacks_own_files || self.lacks_settings
     }
@@ -106,7 +131,16 @@ impl Directory {
 
 impl Machine {
     pub fn takes_clients(&self) -> bool {
-        self.runs && self.data.needs.is_none()
+        use Ailment::{AwaitsPassphrase, Hangs, ShutsDownForEver};
+        let is_blocked = matches!(self.ailment, Some(Hangs | AwaitsPassphrase | ShutsDownForEver));
+        self.runs && self.data.needs.is_none() && !is_blocked
+    }
+
+    /// Whether a history file keeps it from following this server. A standby site has none, because
+    /// the other site skips its timelines.
+    pub fn has_foreign_history(&self, source: &Directory) -> bool {
+        let mut later = self.data.histories.range(self.data.last().timeline + 1..);
+        !self.log.site.follows() && later.any(|(_, it)| source.timeline().contradicts(it))
     }
 
     /// Whether it could be promoted at once.
@@ -116,18 +150,25 @@ impl Machine {
 
     pub fn crash(&mut self) {
         self.data.has_crashed |= self.runs;
-        (self.runs, self.is_receiving) = (false, false);
+        (self.runs, self.is_receiving, self.ailment) = (false, false, None);
     }
 }
 
 impl World {
     /// One tick of a server.
     pub(super) fn serve(&mut self, at: usize) {
-        let Machine { runs, data, .. } = &self.machines[at];
-        match (runs, data.is_standby) {
-            (false, _) => {}
+        let machine = &self.machines[at];
+        match (
+            machine.takes_clients() || (machine.runs && machine.data.needs.is_some()),
+            machine.data.is_standby,
+        ) {
+            (false, _) => self.machines[at].is_receiving = false,
             (true, true) => self.machines[at].is_receiving = self.stream(at),
             (true, false) => {
+                if self.is_open(at) {
+                    let data = &mut self.machines[at].data;
+                    (data.keeps_wal, data.lacks_old_wal) = (false, false);
+                }
                 if self.is_open(at) && self.random.one_in(3) {
                     let commit = self.write(at, self.now_ms);
                     self.rules.waiting.push((at, commit));
@@ -136,7 +177,8 @@ impl World {
                 }
                 self.acknowledge(at);
                 if !self.faults.archive_refuses && self.random.one_in(4) {
-                    self.archive.extend(self.machines[at].data.ready.pop_first());
+                    let segment = self.machines[at].data.ready.pop_first();
+                    self.archive.extend(segment.filter(|it| !it.is_of_drill));
                 }
             }
         }
@@ -148,12 +190,15 @@ impl World {
     }
 
     pub(super) fn write_on(&mut self, at: usize, timeline: u32, committed_ms: u64) -> Record {
+        let log = &self.logs[self.machines[at].site];
+        let is_drill = log.site.role == SiteRole::Drill && timeline == log.timeline().0;
         let (id, data) = (self.random.number(), &mut self.machines[at].data);
-        let record = Record { lsn: data.wal.len() + 1, timeline, id, committed_ms };
+        let is_of_drill = data.last().is_of_drill || is_drill;
+        let record = Record { lsn: data.wal.len() + 1, timeline, id, committed_ms, is_of_drill };
         data.wal.push(record);
         if record.lsn.is_multiple_of(SEGMENT_RECORDS) {
             data.ready.insert(record);
-            self.rules.segments.insert(record);
+            self.rules.segments.extend((!is_of_drill).then_some(record));
         }
         record
     }
@@ -173,7 +218,8 @@ impl World {
         let is_open = self.is_open(at);
         for (writer, commit) in std::mem::take(&mut self.rules.waiting) {
             match writer == at {
-                true if !is_open || !self.machines[at].data.holds(commit) => {}
+                true if commit.is_of_drill || !is_open || !self.machines[at].data.holds(commit) => {
+                }
                 true if self.is_confirmed(at, commit) => self.promise(at, commit),
                 _ => self.rules.waiting.push((writer, commit)),
             }
@@ -198,12 +244,20 @@ impl World {
         if self.machines[at].takes_clients() {
             self.machines[at].data.upstream = self.upstream(at);
         }
+        let upstream = self.machines[at].data.upstream;
+        let Some(from) = upstream.filter(|from| self.reaches(at, *from)) else { return false };
+        // A WAL receiver fetches the history of its source before it finds that it cannot follow.
+        let timeline = self.machines[from].data.last().timeline;
+        if !self.machines[at].data.histories.contains_key(&timeline) {
+            let history = self.machines[from].data.timeline();
+            self.machines[at].data.histories.insert(timeline, history);
+        }
         let own = &self.machines[at];
-        let Some(from) = own.data.upstream.filter(|from| self.reaches(at, *from)) else {
-            return false;
-        };
         let (source, end) = (&self.machines[from].data, own.data.wal.len());
         if own.is_paused || !source.holds(own.data.last()) || source.oldest > end {
+            return false;
+        }
+        if own.data.last().timeline < timeline && own.has_foreign_history(source) {
             return false;
         }
         let count = self.random.below(self.faults.records_per_tick + 1) as usize;
@@ -238,6 +292,6 @@ impl World {
         }
         let machine = &mut self.machines[at];
         machine.data.has_crashed &= !machine.runs;
-        (machine.runs, machine.is_receiving) = (false, false);
+        (machine.runs, machine.is_receiving, machine.ailment) = (false, false, None);
     }
 }

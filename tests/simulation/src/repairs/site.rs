@@ -1,9 +1,10 @@
 //! The log of a site, and what its leader does: the failover of `pgraft::primary` in one step.
 
-use pgraft::cluster::site::NO_WAL;
+use pgraft::cluster::site::{DRILL_TIMELINES, NO_WAL};
 use pgraft::cluster::{Roles, Site, SiteRole, Switch};
 use pgraft::lsn::Lsn;
 use pgraft::repair::Known;
+use pgraft::repair::rolling::Restart;
 use pgraft::repair::site::SiteView;
 
 use super::server::Record;
@@ -23,6 +24,12 @@ pub struct Log {
     timelines: Vec<(u32, Option<Record>)>,
     /// Only the named server is known to have the commits of the other site.
     is_unconfirmed: bool,
+    /// No timeline up to this one may be assigned.
+    reserved: u32,
+    /// The end of the pause of automatic failover.
+    pub pause: Option<u64>,
+    /// The last rolling restart.
+    pub restart: Restart,
     /// When the role has changed.
     since_ms: u64,
 }
@@ -35,7 +42,15 @@ impl Log {
         Log { site, named, timelines: vec![(1, Some(first))], ..Log::default() }
     }
 
-    fn timeline(&self) -> (u32, Option<Record>) {
+    pub fn is_restarting(&self) -> bool {
+        self.restart.task().is_some()
+    }
+
+    fn last_timeline(&self) -> u32 {
+        self.timeline().0.max(self.reserved)
+    }
+
+    pub fn timeline(&self) -> (u32, Option<Record>) {
         *self.timelines.last().expect("a timeline")
     }
 }
@@ -71,7 +86,10 @@ impl World {
     /// Whether the fence of a server lets commits pass.
     pub(super) fn is_open(&self, at: usize) -> bool {
         let (machine, log) = (&self.machines[at], &self.logs[self.machines[at].site]);
-        (log.named == at && !log.site.follows() && machine.runs && !machine.data.is_standby)
+        (log.named == at
+            && !log.site.follows()
+            && machine.takes_clients()
+            && !machine.data.is_standby)
             && log.timeline().1.is_some()
             && !self.is_superseded(at)
             && self.is_current(at)
@@ -92,6 +110,7 @@ impl World {
 
     /// One tick of the leader.
     pub(super) fn lead(&mut self, site: usize) {
+        self.logs[site].pause.take_if(|ends| *ends <= self.now_ms);
         let (before, heard) = (self.logs[site].clone(), self.heard(site));
         let noted = heard.iter().filter(|at| self.is_superseded(**at));
         let generation = noted.map(|at| self.machines[*at].data.other_generation).max();
@@ -101,7 +120,7 @@ impl World {
                 let role = if before.site.follows() { role } else { SiteRole::Demoting };
                 self.change(site, Site { generation, ..before.site.with_role(role) });
             }
-            (SiteRole::Primary, _) => self.keep_primary(site, &heard),
+            (SiteRole::Primary | SiteRole::Drill, _) => self.keep_primary(site, &heard),
             (SiteRole::Demoting, _) => self.record_end(site),
             _ => self.keep_leader(site, heard),
         }
@@ -127,12 +146,15 @@ impl World {
                     (false, false);
                 *self.logs[site].timelines.last_mut().expect("a timeline") =
                     (timeline, Some(first));
+                let data = &mut self.machines[named].data;
+                data.histories.insert(timeline, data.timeline());
                 self.stats.promotions += 1;
             }
             (true, false, Some(first)) => {
                 self.logs[site].is_unconfirmed &= !self.is_confirmed(named, first);
             }
             _ if is_unconfirmed && heard[0] != named => {}
+            _ if self.logs[site].pause.is_some() => {}
             _ => self.fail_over(site, heard),
         }
     }
@@ -158,10 +180,31 @@ impl World {
         if !self.machines[best].data.is_standby {
             return;
         }
-        let timeline = log.timeline().0.max(self.latest_timeline(site)) + 1;
-        self.logs[site].named = best;
-        self.logs[site].timelines.push((timeline, None));
-        self.failed_over(site, best);
+        self.check_role_is_kept(site);
+        self.name(best);
+    }
+
+    /// Returns whether a standby has all WAL of this primary, and takes over.
+    pub(super) fn switch_over(&mut self, at: usize) -> bool {
+        let machine = &self.machines[at];
+        let has_all = |it: &usize| {
+            let other = &self.machines[*it];
+            other.is_fit_standby() && other.data.holds(machine.data.last())
+        };
+        let next = self.members(machine.site).into_iter().find(has_all);
+        next.filter(|_| self.is_open(at)).map(|next| self.name(next)).is_some()
+    }
+
+    fn name(&mut self, primary: usize) {
+        let site = self.machines[primary].site;
+        let latest = self.latest_timeline(site);
+        let log = &mut self.logs[site];
+        // The timelines of a drill are reserved for it.
+        let last =
+            if log.site.role == SiteRole::Drill { log.timeline().0 } else { log.last_timeline() };
+        log.named = primary;
+        log.timelines.push((last.max(latest) + 1, None));
+        self.failed_over(site, primary);
     }
 
     /// Whether all WAL of a server is from before the promotion of its site.
@@ -182,7 +225,8 @@ impl World {
         let end = Some(Switch { timeline, ends: lsn as u64 })
             .filter(|_| self.machines[log.named].is_fit_standby());
         if end.is_some() || self.now_ms > log.since_ms + DEMOTION_MS {
-            self.change(site, Site { end, ..log.site.with_role(SiteRole::Standby) });
+            let next = log.site.with_role(SiteRole::Standby);
+            self.change(site, Site { end: next.end.or(end), ..next });
         }
     }
 
@@ -228,17 +272,25 @@ impl World {
         require(self.is_current(at), "there is no leader")?;
         let now = &self.logs[site].site;
         let gives_up = next.end == Some(NO_WAL) && now.role == SiteRole::Standby;
-        let end = if gives_up { next.end } else { now.end }.filter(|_| next.follows());
+        let end = if gives_up { next.end } else { now.with_role(next.role).end }
+            .filter(|_| next.follows());
         let next = Site { end, ..next };
         if next == *now {
             return Ok(());
         }
-        require(now.allows(&next, primary.is_some()), "the site cannot make this change")?;
-        if let Some((node, timeline)) = primary {
+        let named = primary.filter(|(node, _)| *node != 0);
+        require(now.allows(&next, named.is_some()), "the site cannot make this change")?;
+        if let Some((0, last)) = primary {
+            self.logs[site].reserved = self.logs[site].reserved.max(last);
+        } else if let Some((node, timeline)) = primary {
             let timelines = vec![(timeline.max(self.latest_timeline(site) + 1), None)];
             let log = &mut self.logs[site];
             (log.named, log.timelines) = (node as usize - 1, timelines);
             log.is_unconfirmed = self.is_synchronous;
+            if next.role == SiteRole::Drill {
+                log.reserved = log.timeline().0 + DRILL_TIMELINES - 1;
+                self.rules.drills.push(log.timeline().0..=log.reserved);
+            }
         }
         self.change(site, next);
         Ok(())
@@ -271,7 +323,7 @@ impl World {
             lsn: Lsn(lsn as u64),
             replayed_lsn: Some(Lsn(lsn as u64)),
             history: machine.data.position().history,
-            last_timeline: log.timeline().0,
+            last_timeline: log.last_timeline(),
             replayed_unix_ms: None,
             kept_lsn: None,
             has_logical_slots: false,

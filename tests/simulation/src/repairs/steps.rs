@@ -1,9 +1,9 @@
 //! What the steps of a repair do to a machine, and the answers to its questions.
 
 use pgraft::lsn::Lsn;
-use pgraft::repair::{Facts, Known, Question, Shutdown, Stage, Step};
+use pgraft::repair::{Facts, Known, Primary, Question, Shutdown, Stage, Step, turn};
 
-use super::server::Directory;
+use super::server::{Ailment, Directory};
 use super::{World, fails, machine_at, require};
 
 /// A step that takes some time, and that has begun.
@@ -17,13 +17,24 @@ pub struct Program {
 impl World {
     /// Executes a step, or a part of it.
     pub(super) fn execute(&mut self, at: usize, step: Step, facts: &mut Facts) {
-        let source = facts.primary.as_ref().map_or(at, |primary| machine_at(&primary.address));
+        let source = self.ramd(at).primary.as_ref().map_or(at, |it| machine_at(&it.address));
         let is_running = self.ramd(at).program.is_some();
-        if !is_running {
+        if !is_running && !matches!(step, Step::Turn(turn::Step::Show(..))) {
             self.note(|| format!("m{at} does {step:?} with m{source}"));
         }
+        let step = match step {
+            Step::Turn(step) => return self.step_of_turn(at, step, facts),
+            Step::Start(step) => return self.step_of_start(at, step, facts),
+            step => step,
+        };
         let works = require(is_running || !self.step_fails(), "the disk has failed");
         match step {
+            Step::FindPrimary(_) => facts.primaries.add(self.search(at)),
+            Step::KeepWal => {
+                self.machines[at].data.keeps_wal = true;
+                facts.outcomes.add(Known::Ok(()));
+            }
+            Step::Stop(shutdown) => facts.texts.add(works.map(|()| self.stop(at, shutdown))),
             Step::Ask(question) => self.answer(at, source, question, works, facts),
             Step::SaveWal => facts.truths.add(works.map(|()| false)),
             Step::Begin(_) | Step::End(..) => facts.outcomes.add(Known::Ok(())),
@@ -39,14 +50,34 @@ impl World {
         }
     }
 
+    fn search(&mut self, at: usize) -> Known<Primary> {
+        let found = self.find_primary(at);
+        if let Ok(source @ Primary { is_standby: true, .. }) = &found {
+            self.check_leader_as_source(at, machine_at(&source.address));
+        }
+        self.ramd(at).was_standby = self.machines[at].data.is_standby;
+        self.ramd(at).primary = found.clone();
+        found
+    }
+
+    fn stop(&mut self, at: usize, shutdown: Shutdown) -> String {
+        let machine = &mut self.machines[at];
+        if shutdown == Shutdown::Immediate || machine.ailment == Some(Ailment::Hangs) {
+            machine.crash();
+        } else if shutdown == Shutdown::Prompt && machine.takes_clients() {
+            machine.data.checkpoint();
+        }
+        self.shut_down(at);
+        "stopped".to_owned()
+    }
+
     fn change_machine(&mut self, at: usize, source: usize, step: Step) -> Known<()> {
         let machine = &mut self.machines[at];
         let data = &mut machine.data;
         match step {
             Step::Record(progress) => machine.progress = progress,
             Step::Refuse(why) => self.ramd(at).refusal = why,
-            Step::Stop(Shutdown::Immediate) => machine.crash(),
-            Step::Stop(_) => self.shut_down(at),
+
             Step::KeepUnarchived if !data.is_standby => machine.unarchived.extend(&data.ready),
             Step::KeepOwnFiles => machine.has_saved_files = !data.lacks_own_files,
             Step::RestoreOwnFiles => data.lacks_own_files &= !machine.has_saved_files,
@@ -65,7 +96,6 @@ impl World {
                 machine.is_receiving &= !machine.is_paused;
             }
             Step::DiscardCopy => machine.copy = None,
-            Step::CountFailure => self.ramd(at).failed_rewinds += 1,
             _ => {}
         }
         Ok(())
@@ -91,10 +121,10 @@ impl World {
             Step::Rewind { .. } if changes => self.finish_rewind(at, source),
             Step::Swap => self.finish_swap(at),
             Step::Copy { .. } => {
-                let wal = self.machines[source].data.wal.clone();
+                let Directory { wal, histories, .. } = self.machines[source].data.clone();
                 let (oldest, upstream) = (wal.len(), Some(source));
                 self.machines[at].copy =
-                    Some(Directory { wal, oldest, upstream, ..Directory::new(true) });
+                    Some(Directory { wal, histories, oldest, upstream, ..Directory::new(true) });
             }
             _ => {}
         }
@@ -123,6 +153,7 @@ impl World {
             return Ok(false);
         }
         let fork = own.fork_from(theirs);
+        assert!(!own.lacks_old_wal, "a former primary keeps the WAL for its rewind: m{at}");
         self.check_loss(at, fork);
         let data = &mut self.machines[at].data;
         (data.torn_after, data.lacks_own_files) =
@@ -141,7 +172,7 @@ impl World {
         (data.wal, data.needs) =
             (theirs.wal[..has].to_vec(), (has < end).then(|| theirs.position()));
         data.torn_after.take_if(|torn| fork <= *torn);
-        (data.lacks_settings, data.is_standby) = (true, false);
+        (data.lacks_settings, data.is_standby, data.histories) = (true, false, theirs.histories);
         self.stats.rewinds += 1;
     }
 
@@ -190,9 +221,10 @@ impl World {
                 return facts.records.add(works.map(|()| is_missing.then_some(Lsn(1))));
             }
             Question::OtherStandby => return facts.standbys.add(fails("there is none")),
-            Question::CanRename => return facts.outcomes.add(works),
+            Question::CanReplace => return facts.outcomes.add(works),
             Question::IsStillPrimary => {
-                let both = facts.primary.clone().ok().zip(self.ask_primary(at, source).ok());
+                let before = machine.ramd.as_ref().and_then(|ramd| ramd.primary.clone().ok());
+                let both = before.zip(self.ask_primary(at, source).ok());
                 let is_same = both.is_some_and(|(before, now)| before.why_unusable(&now).is_none());
                 return facts.outcomes.add(require(is_same, "it is no primary"));
             }
@@ -217,7 +249,8 @@ impl World {
             }
             Question::LacksControl => works.map(|()| own.lacks_control),
             Question::IsRunning => Ok(machine.runs),
-            Question::HasData | Question::WaitsForWal => Ok(true),
+            Question::HasData => Ok(!own.is_empty),
+            Question::WaitsForWal => Ok(true),
             Question::IsExiting | Question::Restores | Question::HasWholeSegment(_) => Ok(false),
         };
         facts.truths.add(truth);

@@ -11,7 +11,7 @@ use pgraft::server::auto_conf;
 use pgraft::storage::replace_file;
 
 use super::{COPY_FILES, Edit, FOR_CLIENTS, NEEDS_UPDATE, Source, rules, settings};
-use crate::act::control;
+use crate::act::{control, start};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 use crate::base::files::{self, link_target};
@@ -35,7 +35,8 @@ pub fn plan(daemon: &Daemon, from: &Address) -> Result<String> {
     })
 }
 
-pub fn execute(daemon: &Daemon, from: &Address) -> Result<String> {
+/// Must run in the reconciler.
+pub fn execute(daemon: &Daemon, from: &Address) -> Result<()> {
     let server = Server::new(daemon);
     let logins = working_logins(daemon);
     let edits = edits(daemon, from)?;
@@ -48,7 +49,7 @@ pub fn execute(daemon: &Daemon, from: &Address) -> Result<String> {
         let log_in = |target| query(target, "SELECT 1", TIMEOUT).map(drop);
         logins.iter().try_for_each(log_in).map_err(Error::query("a login to this server"))
     };
-    let Err(error) = make() else { return Ok("done".to_owned()) };
+    let Err(error) = make() else { return Ok(()) };
     for (path, file) in before.into_iter().filter(|(path, file)| File::read(path) != *file) {
         file.map_or_else(|| files::remove(path), |file| write(path, &file))?;
     }
@@ -97,7 +98,7 @@ fn check_files(daemon: &Daemon, server: &Server) -> Result<()> {
     if configuration::value(&daemon.settings, server, "hot_standby")? == "off" {
         return Err(Error::BrokenFile("hot_standby = off".to_owned()));
     }
-    control::check_restart(daemon, server)
+    start::predict(daemon, server)
 }
 
 fn write(path: &Path, file: &File) -> Result<()> {

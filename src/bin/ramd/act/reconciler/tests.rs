@@ -2,12 +2,17 @@
 
 use super::*;
 use crate::base::history::History;
+use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
+use crate::model::change::Command;
+use crate::observe::page::Page;
 use crate::observe::snapshot::{ServerInfo, ServerStatus};
 use pgraft::config::Config;
+use pgraft::repair::policy::{ServerState, Situation};
 use pgraft::shmem::{ConsensusStatus, NodeState, View};
 use std::fs;
 use std::sync::Arc;
+use std::time::Duration;
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -22,7 +27,7 @@ fn reconciler() -> (Reconciler, tempfile::TempDir) {
     let history = History::open(&settings.state).unwrap();
     let daemon = Daemon::new(settings, Config::load(&conf).unwrap(), state, history);
     let monitor = Monitor::new(&daemon);
-    (Reconciler::new(&daemon, &monitor), dir)
+    (Reconciler::new(&daemon, &monitor, Actions::default()), dir)
 }
 
 /// Publishes and observes one snapshot a second, the last one `to` seconds ago.
@@ -44,7 +49,9 @@ fn observe(
         let view = View { consensus, ..View::default() };
         snapshot.page = Ok(Page { view, primary_id: 2, ..Page::default() });
         snapshot.server = ServerStatus { state, info: info.cloned(), ..ServerStatus::default() };
-        observed = reconciler.observe(&snapshot);
+        reconciler.trends.observe(&snapshot);
+        let Reconciler { daemon, server, trends, memory, .. } = reconciler;
+        observed = observation::of(daemon, server, &snapshot, trends, memory).situation;
         reconciler.monitor.publish(Arc::new(snapshot));
     }
     observed
@@ -83,9 +90,10 @@ fn a_hung_server_is_restarted_only_if_the_snapshot_is_fresh() {
 
 #[test]
 fn a_restart_during_a_rewind_does_not_blame_the_files_that_the_rewind_has_emptied() {
-    let (reconciler, _dir) = reconciler();
+    let (mut reconciler, _dir) = reconciler();
     reconciler.daemon.state.update(|state| state.progress.stage = Stage::Rewinding).unwrap();
-    assert!(matches!(reconciler.restart_in_order(), Err(Error::RepairPending)));
+    let restarted = reconciler.serve(Work::Command(Command::Restart, String::new()));
+    assert_eq!(restarted.unwrap_err().to_string(), Error::RepairPending.to_string());
 }
 
 #[test]
@@ -96,8 +104,9 @@ fn a_copy_is_tested_when_it_was_stable_or_has_written_data() {
         reconciler.daemon.state.update(|state| state.untested_copy = true).unwrap();
     };
     let clean_up = |reconciler: &mut Reconciler| {
-        let snapshot = reconciler.monitor.latest();
-        reconciler.clean_up(&snapshot);
+        let Reconciler { daemon, server, trends, memory, monitor, .. } = &*reconciler;
+        let seen = observation::of(daemon, server, &monitor.latest(), trends, memory);
+        reconciler.turn(&Event::Observation(seen.into())).unwrap();
     };
     let old = ["data.old-1", "data.old-2"].map(|name| dir.path().join(name));
     old.iter().for_each(|dir| fs::create_dir(dir).unwrap());
@@ -114,4 +123,19 @@ fn a_copy_is_tested_when_it_was_stable_or_has_written_data() {
     observe(&mut reconciler, (1, 0), ServerState::Running, Some(&primary));
     clean_up(&mut reconciler);
     assert!(!is_untested(&reconciler));
+}
+
+#[test]
+fn an_edit_is_refused_after_an_action_and_during_a_repair() {
+    let (mut reconciler, _dir) = reconciler();
+    let ticket = |of: &Reconciler| of.actions.ticket(&of.daemon);
+    let edit = |of: &mut Reconciler, ticket| of.serve(Work::Edit(ticket, Box::new(|| Ok(()))));
+    let first = ticket(&reconciler).unwrap();
+    assert!(edit(&mut reconciler, first).is_ok());
+    assert!(reconciler.serve(Work::Command(Command::Start, String::new())).is_err());
+    assert!(matches!(edit(&mut reconciler, first), Err(Error::Outdated)));
+
+    let second = ticket(&reconciler).unwrap();
+    reconciler.daemon.state.update(|state| state.progress.stage = Stage::Rewinding).unwrap();
+    assert!(ticket(&reconciler).is_none() && edit(&mut reconciler, second).is_err());
 }

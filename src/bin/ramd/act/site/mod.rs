@@ -1,7 +1,7 @@
 //! Executes the changes of the two sites. [`pgraft::repair::site`] chooses their steps.
 
-mod addresses;
 mod archived_wal;
+pub mod generation;
 pub mod restart_check;
 mod subscriptions;
 pub mod watch;
@@ -12,7 +12,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::site::NO_WAL;
-use pgraft::cluster::{Address, Site};
+use pgraft::cluster::{Address, Site, SiteRole};
+use pgraft::repair::site::addresses::Listing;
 use pgraft::repair::site::{self, Facts, SiteChange, SiteView, Step, Until};
 use pgraft::repair::{self, Next};
 
@@ -80,7 +81,7 @@ fn attempt(
         if view.leads && view.name == daemon.pgraft.cluster_id {
             members.replace(view.servers.clone());
         }
-        let has_other_partner = addresses::is_replaced(daemon, &members.borrow(), &view);
+        let has_other_partner = is_replaced(daemon, &members.borrow(), &view);
         Ok(SiteView { has_other_partner, ..view })
     };
     let mut outdated = None;
@@ -129,6 +130,26 @@ fn attempt(
     });
     let is_outdated = result.as_ref().is_err_and(|fault| Some(&fault.message) == outdated.as_ref());
     (result.map_err(Error::Refused), is_outdated)
+}
+
+/// Whether this is the leader of the other site, and another cluster has taken the place of this
+/// one there. The state file may list a server that was removed since, so the caller gives the
+/// `members`.
+fn is_replaced(daemon: &Daemon, members: &[Address], other: &SiteView) -> bool {
+    let mut state = daemon.state.get();
+    state.site_addresses.members = members.to_vec();
+    let own = state.members.iter().find(|member| member.id == daemon.pgraft.node_id.get());
+    let own = own.and_then(|own| Address::parse(&own.pg_address).ok());
+    let role = if state.site.follows || state.site.is_drill {
+        SiteRole::Standby
+    } else {
+        SiteRole::Primary
+    };
+    let site = Site { role, generation: state.site.generation, ..Site::default() };
+    (other.leads && other.name == state.site.other)
+        && own.is_some_and(|own| {
+            state.site_addresses.judge(&own, &site, &other.site) == Listing::Replaced
+        })
 }
 
 /// Returns the last answer.

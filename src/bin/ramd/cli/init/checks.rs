@@ -13,7 +13,8 @@ use super::cluster::Cluster;
 use super::server::{Facts, Method, Server};
 use super::systemd::FormerUnit;
 use super::{access, files, refused, sql_failure};
-use crate::base::files::{entries, is_mount_point};
+use crate::base::files::entries;
+use crate::base::place::Place;
 use crate::base::settings::beside;
 use crate::cli::Failure;
 use crate::observe::sql::first_value;
@@ -49,11 +50,8 @@ pub fn server(
              server (docs/operations/lost.md).",
         ));
     }
-    if method == Method::Copy && is_mount_point(&server.data) {
-        return Err(refused(
-            format!("a copy cannot replace \"{}\", a mount point", server.data.display()),
-            "Use a subdirectory of the mount point as the data directory.",
-        ));
+    if method == Method::Copy {
+        Place::of(&server.data).check()?;
     }
     for (name, value) in
         [("wal_level", "minimal"), ("max_wal_senders", "0"), ("hot_standby", "off")]

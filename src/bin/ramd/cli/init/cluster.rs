@@ -7,13 +7,13 @@ use pgraft::protection::Protection;
 use pgraft::sys::libpq::{Connection, QueryError};
 use serde::Deserialize;
 
-use super::files::ROLE;
 use super::join_string::JoinString;
 use super::server::{json, open, with};
 use super::{refused, sql_failure};
 use crate::act::config_copy::{NEEDS_UPDATE, Source};
 use crate::act::tablespaces::chosen_by_user;
 use crate::base::error::UNDEFINED_FUNCTION;
+use crate::base::secrets::ROLE;
 use crate::cli::Failure;
 pub use crate::model::join::Member;
 

@@ -18,9 +18,9 @@ use super::start::FormerSlot;
 use super::systemd::{self, FormerUnit};
 use super::{Options, access, checks, contents, host, refused, service, sql_failure};
 use crate::act::new_directory::{self, OwnSettings};
-use crate::base::clock::unix_ms;
+use crate::act::swap;
 use crate::base::error::Error;
-use crate::base::settings::beside;
+use crate::base::place::Place;
 use crate::cli::Failure;
 use crate::cli::leave::{hold_subscriptions, resume_archiving};
 
@@ -37,7 +37,7 @@ pub struct Plan {
     /// The cluster has the new node.
     is_added: bool,
     /// The place to which the empty database was moved.
-    set_aside: Option<PathBuf>,
+    set_aside: Option<(Place, PathBuf)>,
 }
 
 impl Plan {
@@ -272,14 +272,15 @@ impl Plan {
     /// directories in the same way.
     fn set_database_aside(&mut self) -> Result<(), Failure> {
         let data = self.server.data.clone();
-        let old = beside(&data, &format!("old-{}", unix_ms() / 1000));
-        let wal = data.join("pg_wal").canonicalize().ok().filter(|wal| !wal.starts_with(&data));
-        fs::rename(&data, &old).map_err(|error| {
-            let (data, old) = (data.display(), old.display());
-            refused(format!("could not move \"{data}\" to \"{old}\": {error}"), "")
-        })?;
-        self.set_aside = Some(old);
         let owner = &self.server.owner;
+        let wal = data.join("pg_wal").canonicalize().ok().filter(|wal| !wal.starts_with(&data));
+        let place = || Ok(Place::of(&data));
+        let place =
+            access::as_user(owner.uid, owner.gid, place).map_err(Error::file("read", &data))?;
+        let old = swap::old_dir(&place);
+        let move_out = || place.move_out(&old).map_err(std::io::Error::other);
+        access::as_user(owner.uid, owner.gid, move_out).map_err(Error::file("move", &data))?;
+        self.set_aside = Some((place, old));
         access::create_directories(std::slice::from_ref(&data), owner)?;
         let prepare = || new_directory::prepare(&data, &self.own_settings(), wal.as_deref());
         Ok(access::as_user(owner.uid, owner.gid, prepare)
@@ -287,9 +288,9 @@ impl Plan {
     }
 
     fn undo(&self, changes: &[Change], unit: &FormerUnit, mut failure: Failure) -> Failure {
-        if let Some(old) = &self.set_aside {
+        if let Some((place, old)) = &self.set_aside {
             new_directory::remove_if_unused(&self.server.data);
-            if let Err(error) = fs::rename(old, &self.server.data) {
+            if let Err(error) = place.move_in(old) {
                 let old = old.display();
                 failure = failure.and(&format!("could not move \"{old}\" back: {error}"));
             }

@@ -10,8 +10,8 @@ use pgraft::sys::libpq::{Connection, QueryError};
 use super::server::{Facts, Server};
 use super::{refused, sql_failure};
 use crate::act::config_copy::{COPY_FILES, FOR_CLIENTS, Source};
+use crate::act::next_start::items;
 use crate::cli::Failure;
-use crate::observe::next_start::items;
 use crate::observe::sql::{first_value, literal};
 
 const DATABASES: &str = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2";

@@ -5,6 +5,7 @@ pub mod losses;
 mod primary;
 mod removal;
 pub mod review;
+mod rolling;
 
 pub use primary::runs_as_standby;
 
@@ -14,6 +15,7 @@ use pgraft::cluster::{
 };
 use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
+use pgraft::repair::rolling::Restart;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::MemberView;
 
@@ -23,9 +25,8 @@ use super::status::Status;
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
-use crate::model::finding::Finding;
 use crate::model::member::{RoleValues, Trouble};
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 use crate::model::state::Scheduled;
 use crate::observe::page::{Page, name_or_id};
 use crate::observe::sql::literal;
@@ -53,6 +54,9 @@ pub enum Executor {
     CopyConfig(Address),
     /// This ramd executes the change later.
     Schedule(Scheduled),
+    /// Its record.
+    RestartAll(Restart),
+    CancelRestart,
     Cancel,
     CancelCopy,
 }
@@ -279,6 +283,14 @@ impl Change {
                 site(status, SiteChange::Demote { follow, archive_only, force })
             }
             Change::DetachSite {} => site(status, SiteChange::Detach),
+            Change::DrillSite { end: false } => site(status, SiteChange::Drill),
+            Change::DrillSite { end: true } => site(status, SiteChange::EndDrill),
+            &Change::RestartAll { id: Whole(id), ref tasks, force: may_destroy } => {
+                rolling::plan(status, tasks, Restart { id, may_destroy, ..Restart::default() })
+            }
+            Change::CancelRestart {} => {
+                Ok(Plan::new("cancel the rolling restart", Executor::CancelRestart))
+            }
             Change::Server { command, node } => server(status, *command, node),
             Change::CopyConfig { from: NodeName(from) } => {
                 let source = find_member(usable_page(status)?, from)?;

@@ -10,9 +10,8 @@ use super::{
 };
 use crate::model::answer::ApiError;
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
 use crate::model::member::Member;
-use crate::model::problem::found;
+use crate::model::problem::{Finding, found};
 use crate::observe::page::Page;
 use crate::report::status::Status;
 use crate::report::successor::{

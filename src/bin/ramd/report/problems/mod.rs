@@ -6,13 +6,12 @@ use pgraft::shmem::NodeState;
 
 use super::advice::{self, WATCH};
 use super::confirmers::confirms;
-use super::forecast::misses_wal;
+use super::confirmers::misses_wal;
 use super::successor::{Obstacle, is_irreplaceable, obstacle};
 use crate::model::checks::{Attempt, Refusal};
 use crate::model::cluster::{Cluster, Writes};
-use crate::model::finding::{Finding, Severity};
 use crate::model::member::{Member, Role, State, Trouble};
-use crate::model::problem::{Problem, found};
+use crate::model::problem::{Finding, Problem, Severity, found};
 use crate::model::reporter::Reporter;
 
 /// The merged state of the cluster, and what each ramd that answers says about its own node.

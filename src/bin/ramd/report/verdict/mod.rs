@@ -14,8 +14,8 @@ use super::problems::refused;
 use super::successor::best;
 use crate::model::checks::LoginFailure;
 use crate::model::cluster::{Cluster, Verdict, Writes};
-use crate::model::finding::Finding;
 use crate::model::member::{Member, State, Trouble};
+use crate::model::problem::Finding;
 use crate::model::reporter::Pgraft;
 use crate::observe::probe::ALL_ROLES;
 

@@ -7,11 +7,10 @@ use super::{Executor, Plan, losses};
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName};
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
-use crate::model::problem::{Problem, found};
-use crate::report::confirmers::{effect_on_commits, lacks_confirmers};
-use crate::report::forecast::{self, is_outage, lost_slots, misses_wal, refusal};
+use crate::model::problem::{Finding, Problem, found};
+use crate::report::confirmers::{effect_on_commits, lacks_confirmers, misses_wal};
+use crate::report::forecast::{self, is_outage, lost_slots, refusal};
 use crate::report::inventory::{Inventory, Outlook};
 use crate::report::successor::{best, is_unheard_with_more, obstacle};
 

@@ -3,13 +3,24 @@
 //! recovery has given up, and a restored copy for tests. So a server adds its address to that list
 //! only once, and only the survivor of a recovery takes addresses out.
 
-use pgraft::cluster::site::SERVERS_MAX;
-use pgraft::cluster::{Address, Site};
-use pgraft::repair::site::SiteView;
+use crate::cluster::site::SERVERS_MAX;
+use crate::cluster::{Address, Site, SiteRole};
 
-use crate::base::daemon::Daemon;
-use crate::model::state::{KnownSite, SiteAddresses};
-use crate::observe::site::reachable;
+/// What decides whether this server may change the addresses that the other site has of this one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize), serde(default))]
+pub struct SiteAddresses {
+    /// The servers of this site.
+    pub members: Vec<Address>,
+    /// The time of the last `pgraftctl recover` at this site; 0 if there was none.
+    pub recovered_unix_ms: u64,
+    /// The servers that `pgraftctl recover` has given up.
+    pub given_up: Vec<Address>,
+    /// The address that this server had when they were given up.
+    pub recovered_as: Option<Address>,
+    /// The latest address of this server that the other site has listed since the last recovery.
+    pub listed_as: Option<Address>,
+}
 
 /// What the other site's list of addresses means for this cluster.
 #[derive(Debug, PartialEq)]
@@ -22,21 +33,18 @@ pub enum Listing {
     Replaced,
 }
 
-/// Whether this is the leader of the other site, and another cluster has taken the place of this
-/// one there. The state file may list a server that was removed since, so the caller gives the
-/// `members`.
-pub fn is_replaced(daemon: &Daemon, members: &[Address], other: &SiteView) -> bool {
-    let mut state = daemon.state.get();
-    state.site_addresses.members = members.to_vec();
-    let own = state.members.iter().find(|member| member.id == daemon.pgraft.node_id.get());
-    other.leads
-        && other.name == state.site.other
-        && own.and_then(|own| Address::parse(&own.pg_address).ok()).is_some_and(|own| {
-            state.site_addresses.judge(&own, &state.site, &other.site) == Listing::Replaced
-        })
+/// The address of a server for this machine, if the server at `asked` has named it. The first node
+/// of a cluster calls itself `localhost` until another node connects to it, unless it has
+/// `raft_advertise_address`.
+pub fn reachable(named: Address, asked: &Address) -> Address {
+    match named.host() {
+        "localhost" => Address::new(asked.host(), named.port()).unwrap_or(named),
+        _ => named,
+    }
 }
 
 impl SiteAddresses {
+    /// Records the present `members` of this site, and the time of its last recovery.
     pub fn observe(&mut self, own: &Address, members: Vec<Address>, recovered_unix_ms: u64) {
         // An ordinary removal does not count, because given-up nodes may have removed the survivor.
         if recovered_unix_ms > self.recovered_unix_ms {
@@ -53,7 +61,7 @@ impl SiteAddresses {
     }
 
     /// Judges the list in the log of the `other` site. `site` is from the log of this one.
-    pub fn judge(&mut self, own: &Address, site: &KnownSite, other: &Site) -> Listing {
+    pub fn judge(&mut self, own: &Address, site: &Site, other: &Site) -> Listing {
         let Some(first) = other.servers.first() else { return Listing::Correct };
         let named = |server: &Address| reachable(server.clone(), first);
         let is_listed = |server: &Address| other.servers.contains(&named(server));
@@ -61,7 +69,8 @@ impl SiteAddresses {
             self.listed_as = Some(own.clone());
         }
         // The other site stops its writes only if it finds the one that was promoted later.
-        let supersedes = !site.follows && !other.follows() && site.generation > other.generation;
+        let supersedes =
+            [site.role, other.role] == [SiteRole::Primary; 2] && site.generation > other.generation;
         if self.recovered_as.as_ref() == Some(own) && self.given_up.iter().any(is_listed) {
             Listing::Outdated(self.members.iter().take(SERVERS_MAX).map(named).collect())
         } else if is_listed(own) || self.members.iter().any(is_listed) {
@@ -85,7 +94,7 @@ mod tests {
     fn a_listed_server_is_not_replaced_before_its_members_are_recorded() {
         let own = Address::new("a", 5432).unwrap();
         let other = Site { servers: vec![own.clone()], ..Site::default() };
-        assert_eq!(SiteAddresses::default().judge(&own, &KnownSite::default(), &other), Correct);
+        assert_eq!(SiteAddresses::default().judge(&own, &Site::default(), &other), Correct);
     }
 
     #[test]
@@ -114,13 +123,10 @@ mod tests {
             for (number, times) in (0..).zip(times.split("; ")) {
                 for members in times.split(", ").map(list) {
                     addresses.observe(&members[0].clone(), members, number);
-                    // ramd restarts.
-                    let stored = serde_json::to_value(addresses).unwrap();
-                    addresses = serde_json::from_value(stored).unwrap();
                 }
             }
             let (own, site) =
-                (addresses.members[0].clone(), KnownSite { generation, ..KnownSite::default() });
+                (addresses.members[0].clone(), Site { generation, ..Site::default() });
             let mut listings = Vec::from_iter(known.split(", ").map(|known| {
                 addresses.judge(&own, &site, &Site { servers: list(known), ..Site::default() })
             }));
