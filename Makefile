@@ -162,7 +162,7 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
 	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver \
 	WalNotKept StartInRepair PauseMissed RefusedWalDropped HistoriesKept DrillNotReserved DrillArchived \
-	RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen
+	DrillPromoted RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen
 
 # Tests without PostgreSQL.
 test-fast: test-units test-simulation

@@ -12,7 +12,7 @@ pub const FILE: &str = "pgraft.drill";
 
 /// The timelines of the last drill. The default has none.
 #[derive(Clone, Debug, Default)]
-pub struct Drill(Option<RangeInclusive<u32>>);
+pub struct Drill(pub Option<RangeInclusive<u32>>);
 
 impl Drill {
     /// The text of [`FILE`].

@@ -112,6 +112,13 @@ impl Drop for SignalsBlocked {
     }
 }
 
+/// By default glibc creates arenas for further threads, and keeps their memory when the threads
+/// have ended. Must run before the first thread is started.
+pub fn use_one_arena() {
+    // SAFETY: a plain call.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+}
+
 /// The effective user id of this process.
 pub fn effective_uid() -> u32 {
     // SAFETY: the call cannot fail and touches no memory.

@@ -72,10 +72,7 @@ fn checked(memory: *mut u8, bytes: usize) -> *mut u8 {
 
 /// Prepares the worker for a failed allocation. Its main thread waits for bytes from `wake`.
 pub(super) fn prepare_worker(wake: RawFd) {
-    // By default glibc creates arenas for further threads, and keeps their memory when the threads
-    // have ended.
-    // SAFETY: a plain call; no other thread runs yet.
-    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    crate::sys::use_one_arena();
     // SAFETY: the size is not 0.
     RESERVED.store(unsafe { System.alloc(RESERVE) }, Ordering::Release);
     WAKE.store(wake, Ordering::Release);

@@ -305,7 +305,7 @@ impl Turn<'_> {
     fn give_up(&mut self) -> Next<()> {
         let name = &self.name;
         let why = format!(
-            "{name} does not take part in the cluster again; the other nodes were not changed"
+            "{name} does not take part in the cluster again; no further server was restarted"
         );
         self.end(&why, STATUS, true)
     }
@@ -323,7 +323,7 @@ impl Turn<'_> {
             self.refuse(format!("{name} was removed from the cluster"), "Repeat the command.")
         } else if self.timers.has_lasted(silent_since_ms, SILENT_MS) {
             let why =
-                format!("the ramd of {name} does not answer; the other nodes were not changed");
+                format!("the ramd of {name} does not answer; no further server was restarted");
             self.end(&why, "Start it, and repeat the command.", true)
         } else {
             Ok(())

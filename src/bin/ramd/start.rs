@@ -38,6 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.
 pub fn run(options: &Options) -> Result<()> {
+    pgraft::sys::use_one_arena();
     let settings = load_settings(options)?;
     if options.validate {
         return validate::run(&settings, options.print);

@@ -1,7 +1,7 @@
 //! A drill: the standby site accepts writes for a test while the other site goes on, and gives them
 //! up afterwards (docs/decisions/two-sites.md).
 
-use super::{Next, REPEAT, Sites, Step, Until};
+use super::{Next, REPEAT, SiteView, Sites, Step, Until};
 use crate::bugs::{self, Bug};
 use crate::cluster::SiteRole;
 use crate::cluster::site::{DRILL_TIMELINES, NO_WAL};
@@ -71,19 +71,51 @@ impl Sites {
         Ok(format!("{} accepts writes for a drill", own.name))
     }
 
+    /// Only a rewind from the other site undoes a drill. `--force` gives up commits, and must not
+    /// also make those of a test real.
+    pub(super) fn check_drill_is_undone(&self) -> Next<()> {
+        let SiteView { name, site, timeline, .. } = &self.own;
+        if !self.facts.drill.has(*timeline) || site.other.is_empty() || bugs::on(Bug::DrillPromoted)
+        {
+            return Ok(());
+        }
+        refuse(
+            format!(
+                "site {name} still has the writes of a drill, which only site {} can undo",
+                site.other
+            ),
+            "If that site is lost, restore a backup. Or keep these writes: run `pgraftctl site \
+             detach`, promote this site by force, and make a new backup.",
+        )
+    }
+
+    /// Ends the plan and the result of the end of a drill.
+    fn unless_other_answers(&self) -> String {
+        let other = &self.own.site.other;
+        match self.other.as_ref().is_ok_and(|it| it.site.role == SiteRole::Primary) {
+            true => String::new(),
+            false => {
+                format!("; WARNING: its writes stay until site {other} answers as the primary site")
+            }
+        }
+    }
+
     pub(super) fn plan_end_of_drill(&self) -> Next<String> {
         let name = &self.own.name;
         match self.own.site.role {
-            SiteRole::Drill => Ok(format!("end the drill of site {name}, and undo its writes")),
+            SiteRole::Drill => Ok(format!(
+                "end the drill of site {name}, and undo its writes{}",
+                self.unless_other_answers()
+            )),
             _ => refuse(format!("site {name} is not in a drill"), ""),
         }
     }
 
     /// This does not need the other site. The servers are rewound when it answers.
     pub(super) fn end_drill(&mut self) -> Next<String> {
-        let Sites { facts, own, .. } = self;
+        let (warning, Sites { facts, own, .. }) = (self.unless_other_answers(), self);
         facts.set(own, own.site.with_role(SiteRole::Demoting))?;
         facts.wait(&own.servers, Until::Demoted)?;
-        Ok(format!("{} is a standby site", own.name))
+        Ok(format!("{} is a standby site{warning}", own.name))
     }
 }

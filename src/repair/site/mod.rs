@@ -15,6 +15,7 @@ use super::{Answers, Known, has_diverged, refuse};
 use crate::cluster::ranking::{self, Contender, Occasion};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Address, Roles, Site, SiteRole, Switch, WalPosition};
+use crate::drill::Drill;
 use crate::lsn::Lsn;
 
 type Next<T> = super::Next<T, Step>;
@@ -196,6 +197,8 @@ pub struct Facts {
     pub holds_subscriptions: bool,
     /// Whether this server has a `restore_command`.
     pub has_archive: bool,
+    /// The timelines of the last drill of this site.
+    pub drill: Drill,
     /// For [`Step::Ask`] and [`Step::Await`].
     pub views: Answers<SiteView>,
     /// For [`Step::Prove`].

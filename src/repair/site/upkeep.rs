@@ -17,8 +17,8 @@ pub struct Own {
     pub leads: bool,
     /// The timeline of its server, if that is a standby.
     pub timeline: Option<u32>,
-    /// The timelines that have a history file in its `pg_wal`, and whether that is a placeholder.
-    /// A file that is newer than the answer of the other site is left out.
+    /// The timelines that have a history file in its `pg_wal`, and whether that is a placeholder
+    /// or contradicts the other site. A file that is newer than the answer of that is left out.
     pub histories: Vec<(u32, bool)>,
     /// The timeline and the end of the WAL of each server of the site.
     pub positions: Vec<(u32, u64)>,
@@ -76,15 +76,15 @@ pub fn steps(own: &Own, other: &SiteView) -> Vec<Step> {
 ///
 /// A rewound server gets those of later timelines again from one that is not rewound yet. With
 /// them, it would neither follow the next timeline of the other site, nor be promoted. And a WAL
-/// receiver does not fetch the history of a timeline for which it has a placeholder.
+/// receiver does not fetch the history of a timeline for which it has a false one.
 fn stale_histories(own: &Own, other: &SiteView) -> Vec<u32> {
     let Some(present) = own.timeline.filter(|it| (1..=other.timeline).contains(it)) else {
         return Vec::new();
     };
     let is_used =
         |number| number == other.timeline || other.history.iter().any(|it| it.timeline == number);
-    let stale = own.histories.iter().filter(|&&(number, is_placeholder)| {
-        number > other.timeline || (is_placeholder && number > present && is_used(number))
+    let stale = own.histories.iter().filter(|&&(number, is_false)| {
+        number > other.timeline || (is_false && number > present && is_used(number))
     });
     stale.map(|(number, _)| *number).collect()
 }

@@ -167,8 +167,12 @@ fn a_restart_in_place_outlasts_the_end_of_a_pause() {
         }
         node.change(&["pause", "--for", "4min"])?;
         node.await_output(&["status"], ": resume")?;
-        let text = node.change(&["restart", "1", "--yes"])?;
-        expect(text.matches("on all nodes until").count() == 2, || text.clone())?;
+        let (_, before) = node.pgraftctl(&["status"])?;
+        node.change(&["restart", "1", "--yes"])?;
+        node.await_output(
+            &["status"],
+            before.lines().find(|it| it.ends_with(": resume")).expect("a pause"),
+        )?;
         equal(cluster.last_named()?.node, 1, "the primary")
     });
 }

@@ -210,7 +210,9 @@ impl<'a> Rejoin<'a> {
                 if daemon.state.get().site.follows {
                     // pg_rewind does nothing if there is only the history of a later timeline.
                     let own = control_data::read(server)?.position().timeline;
-                    let all = histories::before(data, SystemTime::now()).into_iter().map(|it| it.0);
+                    let all = histories::before(data, SystemTime::now(), &Default::default())
+                        .into_iter()
+                        .map(|it| it.0);
                     remove_histories(data, &Vec::from_iter(all.filter(|it| *it > own)))?;
                 }
             }

@@ -30,6 +30,8 @@ impl Watch {
     pub fn run(&mut self, daemon: &Daemon, monitor: &Monitor) {
         let snapshot = monitor.latest();
         let page = snapshot.page.as_ref().ok().filter(|it| it.primary_id == snapshot.node_id);
+        // The archive has only the timelines of the other site.
+        let page = page.filter(|it| it.site.role != SiteRole::Drill);
         let other_role = daemon.site_link().other_role;
         let now = page.map(|page| (page.epoch, other_role)).filter(|it| self.settled != Some(*it));
         let info = snapshot.server.info.as_ref().filter(|info| !info.in_recovery);

@@ -41,22 +41,28 @@ pub fn is_of_restore(daemon: &Daemon, server: &Server, timeline: u32) -> bool {
     text.is_some_and(|text| ends_at_target(&text))
 }
 
-/// Whether this standby has the history of a timeline that it has not received, and that
-/// contradicts the history of the primary. False in a standby site, or if that cannot be read.
-pub fn has_foreign(daemon: &Daemon, primary: &Primary) -> bool {
-    let histories = after(&daemon.settings.data, 1);
+/// Whether this standby has the history of a timeline after its `own` that it has not received, and
+/// that contradicts the history of the primary. False in a standby site, or if that cannot be read.
+pub fn has_foreign(daemon: &Daemon, primary: &Primary, own: u32) -> bool {
+    let histories = after(&daemon.settings.data, own);
     (histories.unreceived().next().is_some() && !daemon.state.get().site.follows)
         && primary::timeline(daemon, primary).is_ok_and(|real| !histories.foreign(&real).is_empty())
 }
 
 /// The timeline of each history file that was there before `asked`, and whether the file is a
-/// placeholder. A server may be about to follow a timeline whose history it has just received.
-pub fn before(data: &Path, asked: SystemTime) -> Vec<(u32, bool)> {
+/// placeholder or contradicts the `real` history. A server may be about to follow a timeline whose
+/// history it has just received.
+pub fn before(data: &Path, asked: SystemTime, real: &WalPosition) -> Vec<(u32, bool)> {
     const MARGIN: Duration = Duration::from_secs(1);
     let read = |timeline| {
         let path = data.join("pg_wal").join(file_name(timeline));
         path.metadata().ok()?.modified().ok().filter(|at| *at + MARGIN < asked)?;
-        Some((timeline, read_text(&path).ok()?.is_some_and(|text| is_placeholder(&text))))
+        let own = WalPosition { timeline, lsn: 0, history: history_of(data, timeline) };
+        let is_other = !real.history.is_empty() && real.contradicts(&own);
+        Some((
+            timeline,
+            is_other || read_text(&path).ok()?.is_some_and(|text| is_placeholder(&text)),
+        ))
     };
     names(data).filter_map(|name| read(of_file_name(&name)?)).collect()
 }

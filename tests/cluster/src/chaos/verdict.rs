@@ -39,7 +39,7 @@ pub fn check_logs(cluster: &Cluster) -> Result<()> {
         "was terminated by signal 11",
         "signal 6",
         "lost log entries",
-        "could not remove file \"pg_twophase",
+        "could not remove outdated files",
     ];
     for node in cluster.nodes() {
         let log = node.log();

@@ -77,3 +77,21 @@ fn a_drill_holds_its_subscriptions_also_after_a_restart() {
         west.has("1 2 3")
     });
 }
+
+#[test]
+fn the_writes_of_a_drill_do_not_become_real_if_the_other_site_is_lost() {
+    with_sites("drill-lost", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        west.first().change(DRILL)?;
+        west.write(9)?;
+        east.kill(1);
+        let ended = west.first().change(END)?;
+        expect(ended.contains("its writes stay until"), || ended.clone())?;
+        west.first().await_output(FORCE, "still has the writes of a drill")?;
+        east.start(1)?;
+        west.has("1")?;
+        west.first().await_healthy_cluster()?;
+        west.first().change(PROMOTE).map(drop)
+    });
+}

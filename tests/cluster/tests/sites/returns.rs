@@ -117,6 +117,8 @@ fn the_history_files_of_a_drill_do_not_hide_the_next_timeline_of_the_other_site(
         west.kill(id);
         east.write(2)?;
         let end = east.first().session()?.value("SELECT pg_current_wal_lsn()")?.unwrap();
+        // The real timeline begins later.
+        east.first().session()?.run("CREATE TABLE later ()")?;
         east.first().change(&["switchover", "--yes"])?;
         east.write(3)?;
         let node = west.cluster.node(id);

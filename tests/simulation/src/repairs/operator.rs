@@ -1,6 +1,7 @@
 //! People who type commands: at random during the faults, and as the manual says afterwards.
 
 use pgraft::cluster::SiteRole;
+use pgraft::drill::Drill;
 use pgraft::repair::site::{self, Facts, SiteChange, Step};
 use pgraft::repair::turn::{self, Event};
 use pgraft::repair::{Halt, Known};
@@ -102,7 +103,8 @@ impl World {
         self.note(|| format!("{change:?} at m{at} of {}", NAMES[self.machines[at].site]));
         self.stats.wishes += 1;
         let servers = self.members(self.machines[at].site).into_iter().map(address).collect();
-        let facts = Facts { servers, unix_ms: self.now_ms, ..Facts::default() };
+        let drill = Drill(self.rules.drills.last().cloned());
+        let facts = Facts { servers, drill, unix_ms: self.now_ms, ..Facts::default() };
         self.operator.commands.push(Command { at, change, facts, since_ms: self.now_ms });
     }
 

@@ -125,6 +125,11 @@ impl World {
                     "at most one site accepts writes unless forced: both may"
                 );
                 let data = &self.machines[log.named].data;
+                assert!(
+                    !data.last().is_of_drill || log.site.other.is_empty(),
+                    "no site is promoted with a drill unless detached: m{}",
+                    log.named
+                );
                 let both = [0, 1].map(|site| Vec::from_iter(rules.kept(site)));
                 let lost = both.iter().flatten().find(|commit| !data.holds(**commit));
                 assert!(

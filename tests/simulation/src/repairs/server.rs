@@ -139,7 +139,8 @@ impl Machine {
     /// Whether a history file keeps it from following this server. A standby site has none, because
     /// the other site skips its timelines.
     pub fn has_foreign_history(&self, source: &Directory) -> bool {
-        let mut later = self.data.histories.range(self.data.last().timeline + 1..);
+        let own = self.data.needs.as_ref().map_or(self.data.last().timeline, |it| it.timeline);
+        let mut later = self.data.histories.range(own + 1..);
         !self.log.site.follows() && later.any(|(_, it)| source.timeline().contradicts(it))
     }
 
@@ -191,9 +192,10 @@ impl World {
 
     pub(super) fn write_on(&mut self, at: usize, timeline: u32, committed_ms: u64) -> Record {
         let log = &self.logs[self.machines[at].site];
-        let is_drill = log.site.role == SiteRole::Drill && timeline == log.timeline().0;
+        let is_drill = log.site.role == SiteRole::Drill;
         let (id, data) = (self.random.number(), &mut self.machines[at].data);
-        let is_of_drill = data.last().is_of_drill || is_drill;
+        let is_of_drill =
+            if timeline == data.last().timeline { data.last().is_of_drill } else { is_drill };
         let record = Record { lsn: data.wal.len() + 1, timeline, id, committed_ms, is_of_drill };
         data.wal.push(record);
         if record.lsn.is_multiple_of(SEGMENT_RECORDS) {

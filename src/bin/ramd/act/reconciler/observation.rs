@@ -124,7 +124,8 @@ pub fn recovery(
 ) -> Result<Recovery> {
     let (page, info) = (snapshot.page.as_ref().ok(), snapshot.server.info.as_ref());
     // After `pg_resetwal`, the segments of the primary may have another size.
-    let startup = Startup::read(server, page, control_data::read(server)?.segment_bytes);
+    let control = control_data::read(server)?;
+    let startup = Startup::read(server, page, control.segment_bytes);
     let segment = startup.as_ref().map(|at| at.segment);
     if let (None, Some(lsn)) = (info, segment) {
         trends.observe_recovery(snapshot, lsn);
@@ -135,7 +136,7 @@ pub fn recovery(
         WalPosition { timeline, lsn: info.lsn, history: history_of(server.data(), timeline) }
     });
     Ok(Recovery {
-        has_foreign_history: histories::has_foreign(daemon, primary),
+        has_foreign_history: histories::has_foreign(daemon, primary, control.position().timeline),
         replayed,
         record_timeline: page.and_then(|it| it.presence(it.node_id)).map_or(0, |it| it.timeline),
         record_lsn: page.map_or(0, |page| page.record_lsn),

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::site::NO_WAL;
 use pgraft::cluster::{Address, Site, SiteRole};
+use pgraft::drill::Drill;
 use pgraft::repair::site::addresses::Listing;
 use pgraft::repair::site::{self, Facts, SiteChange, SiteView, Step, Until};
 use pgraft::repair::{self, Next};
@@ -69,6 +70,7 @@ fn attempt(
         lag_bytes,
         last_differences,
         holds_subscriptions: subscriptions::are_held(daemon),
+        drill: Drill::of(&daemon.settings.data),
         has_archive: restore_command(daemon, &Server::new(daemon)).is_some(),
         ..Facts::default()
     };

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use pgraft::cluster::site::SITE_SLOT;
-use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
+use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version, WalPosition};
 use pgraft::repair::site::addresses::{Listing, SiteAddresses};
 use pgraft::repair::site::upkeep::{self, Own, Step};
 use pgraft::repair::site::{PAIR_AGAIN, SiteView};
@@ -92,10 +92,15 @@ impl Watch {
         {
             (self.differences, self.compare_at) = (found, Instant::now() + COMPARE_INTERVAL);
         }
-        let facts = self.own(page, &snapshot, asked);
+        let mut facts = self.own(page, &snapshot);
         if facts.timeline.is_some_and(|own| own < other.timeline) && page.site.follows() {
             other.history =
                 site::history(daemon, &other.address, other.timeline).unwrap_or_default();
+        }
+        if page.site.follows() {
+            let real =
+                WalPosition { timeline: other.timeline, lsn: 0, history: other.history.clone() };
+            facts.histories = histories::before(&daemon.settings.data, asked, &real);
         }
         for step in upkeep::steps(&facts, &other) {
             // The next round repeats it.
@@ -105,7 +110,7 @@ impl Watch {
         link
     }
 
-    fn own(&self, page: &Page, snapshot: &Snapshot, asked: SystemTime) -> Own {
+    fn own(&self, page: &Page, snapshot: &Snapshot) -> Own {
         let timeline = |id| page.presence(id).map_or(0, |presence| presence.timeline);
         let servers = page.members.iter().filter(|it| !page.is_witness(it.id));
         Own {
@@ -113,10 +118,7 @@ impl Watch {
             // A login that hangs would stop this thread for long.
             leads: page.leader == page.node_id && snapshot.server.info.is_some(),
             timeline: (page.pg_role == Some(PgRole::Standby)).then(|| timeline(page.node_id)),
-            histories: match page.site.follows() {
-                true => histories::before(&self.daemon.settings.data, asked),
-                false => Vec::new(),
-            },
+            histories: Vec::new(),
             positions: servers.map(|it| (timeline(it.id), it.wal_lsn)).collect(),
             may_give_up: page.cluster_version >= Some(Version::V1_3),
         }
