@@ -217,6 +217,7 @@ impl Sites {
                 (best, outcome)
             }
         };
+        self.check_drill_is_undone(&best)?;
         let promoted = Site { generation: generation + 1, ..claim.with_role(SiteRole::Primary) };
         let primary = Some((best.node, timeline + 1));
         self.facts.run(Step::Set(best.address, promoted.into(), primary))?;

@@ -73,9 +73,11 @@ impl Sites {
 
     /// Only a rewind from the other site undoes a drill. `--force` gives up commits, and must not
     /// also make those of a test real.
-    pub(super) fn check_drill_is_undone(&self) -> Next<()> {
-        let SiteView { name, site, timeline, .. } = &self.own;
-        if !self.facts.drill.has(*timeline) || site.other.is_empty() || bugs::on(Bug::DrillPromoted)
+    pub(super) fn check_drill_is_undone(&self, server: &SiteView) -> Next<()> {
+        let SiteView { name, site, .. } = &self.own;
+        if !self.facts.drill.has(server.timeline)
+            || site.other.is_empty()
+            || bugs::on(Bug::DrillPromoted)
         {
             return Ok(());
         }

@@ -105,7 +105,7 @@ impl Sites {
                 "To keep the other site from taking over, run `pgraftctl site detach`.",
             );
         }
-        self.check_drill_is_undone()?;
+        self.check_drill_is_undone(own)?;
         if !own.roles.is_candidate() {
             return refuse(
                 "the roles allow no running server here to be promoted",

@@ -362,6 +362,8 @@ impl Turn {
             Ok(Outcome::Wait(_)) => return Ok(outcome?),
             Ok(Outcome::Repaired(method)) => memory.repaired(*method),
             Err(fault) if fault.cause == Cause::Unsaved => memory.unsaved = Some(fault.clone()),
+            // The commands by which a user decides need a running server.
+            Err(fault) if fault.cause == Cause::AfterPromotion => memory.damage = None,
             Err(_) => {}
         }
         self.facts.run(Step::Attempted(outcome.clone().map(drop)))?;

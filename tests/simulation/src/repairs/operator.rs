@@ -28,8 +28,8 @@ pub struct Operator {
     /// The ticks between two commands, and whether some are forced; drawn in the first tick.
     habits: Option<(u64, bool)>,
     next_ms: u64,
-    /// The last refusal has advised `--force`.
-    needs_force: bool,
+    /// The last refusal at each site has advised `--force`.
+    needs_force: [bool; 2],
     /// A person has decided which site keeps its commits, and does not change that decision.
     has_decided: bool,
 }
@@ -146,7 +146,7 @@ impl World {
                 }
             }
             (_, SiteRole::Primary) => {}
-            _ => self.command(at, SiteChange::Promote { force: self.operator.needs_force }),
+            _ => self.command(at, SiteChange::Promote { force: self.operator.needs_force[site] }),
         }
     }
 
@@ -168,7 +168,7 @@ impl World {
                 result => {
                     self.note(|| format!("the command at m{} ends with {result:?}", command.at));
                     self.stats.granted += u64::from(result.is_ok());
-                    self.operator.needs_force =
+                    self.operator.needs_force[self.machines[command.at].site] =
                         matches!(result, Err(Halt::Fail(fault)) if fault.hint.contains("--force"));
                 }
             }

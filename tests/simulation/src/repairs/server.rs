@@ -164,11 +164,16 @@ impl World {
             machine.data.is_standby,
         ) {
             (false, _) => self.machines[at].is_receiving = false,
-            (true, true) => self.machines[at].is_receiving = self.stream(at),
+            (true, true) => {
+                self.machines[at].is_receiving = self.stream(at);
+                self.machines[at].data.lacks_old_wal &= !self.machines[at].is_receiving;
+            }
             (true, false) => {
                 if self.is_open(at) {
-                    let data = &mut self.machines[at].data;
-                    (data.keeps_wal, data.lacks_old_wal) = (false, false);
+                    let Machine { data, ramd, .. } = &mut self.machines[at];
+                    // pgraft would create the slot again before the action of ramd goes on.
+                    data.keeps_wal &= ramd.as_ref().is_some_and(|it| it.is_busy());
+                    data.lacks_old_wal = false;
                 }
                 if self.is_open(at) && self.random.one_in(3) {
                     let commit = self.write(at, self.now_ms);

@@ -64,7 +64,8 @@ impl World {
         let machine = &mut self.machines[at];
         if shutdown == Shutdown::Immediate || machine.ailment == Some(Ailment::Hangs) {
             machine.crash();
-        } else if shutdown == Shutdown::Prompt && machine.takes_clients() {
+        } else if shutdown == Shutdown::Prompt && machine.takes_clients() && machine.copy.is_none()
+        {
             machine.data.checkpoint();
         }
         self.shut_down(at);
