@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::cluster::{Address, PgRole, Switch, WalPosition};
 use crate::raft::NodeId;
-use crate::server::SynchronousStandbys;
+use crate::server::{SynchronousStandbys, standby_name};
 
 const MS: u64 = 1_000_000;
 const OLD: &str = "host=db1 port=5432 application_name=pgraft_2 user=replicator \
@@ -307,14 +307,14 @@ fn a_standby_cannot_begin_a_timeline_below_its_own() {
 }
 
 #[test]
-fn a_deposed_primary_is_left_unchanged() {
+fn a_deposed_primary_only_keeps_the_wal_for_its_rewind() {
     let mut desired = follow("db1", 4);
     let standbys = BTreeSet::from([node(1), node(3)]);
     desired.slots = standbys.clone();
     desired.synchronous_standbys =
         Some(SynchronousStandbys { loss_ms: 0, needed: 1, standbys, version: 1 });
     let plan = reconciler(desired).plan(&primary());
-    assert!(commands(&plan).is_empty());
+    assert_eq!(commands(&plan), [AdminCommand::KeepWal { name: standby_name(primary().node) }]);
     assert!(blocker(&plan).is_some_and(|blocker| blocker.text.contains("pg_rewind")));
 }
 

@@ -59,7 +59,7 @@ fn survives_kills(name: &str, more: &[&str], keeps_role: bool) {
         // A former primary whose repair is interrupted may start once more.
         let is_once = added[1..] == [1, 1] && (added[0] == 1 || (added[0] > 1 && !keeps_role));
         expect(is_once, || format!("the servers have started {added:?} times"))?;
-        equal(cluster.await_primary(REPAIRED)? == 1, keeps_role, "node 1 is the primary")
+        equal(cluster.await_primary(REPAIRED)? == 1, keeps_role, &format!("node 1 stays: {last}"))
     });
 }
 

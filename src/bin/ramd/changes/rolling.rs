@@ -30,6 +30,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// For a pause to appear in this node's part of the log.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const LOSSES_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUESTER: &str = "rolling restart";
 
 #[derive(Default)]
@@ -168,7 +169,13 @@ impl Steps<'_> {
     }
 
     fn change(&mut self, change: Change) -> Result<String, Fault> {
-        let plan = self.operator.prepare(&change, None).map_err(fault)?;
+        let mut plan = self.operator.prepare(&change, None).map_err(fault)?;
+        // What is unknown counts as a loss, and a ramd that has just started knows little.
+        let deadline = Instant::now() + LOSSES_TIMEOUT;
+        while !plan.destroys.is_empty() && !self.may_destroy && Instant::now() < deadline {
+            sleep(IDLE_INTERVAL);
+            plan = self.operator.prepare(&change, None).map_err(fault)?;
+        }
         if !plan.destroys.is_empty() && !self.may_destroy {
             let (name, losses) = (change.name(), plan.destroys.join(", and "));
             return Err(Fault::of(Cause::Unsaved, format!("a {name} would destroy {losses}")));
