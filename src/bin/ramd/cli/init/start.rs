@@ -271,7 +271,9 @@ impl Progress {
     fn wait(&mut self, data: &Path, sql: &str) -> Result<String, Failure> {
         let mut answers = 0;
         loop {
-            match query(data, sql) {
+            // If the socket refuses at the end of a start, libpq goes on to the address, which may
+            // ask for a password. So only a second failure counts.
+            match query(data, sql).or_else(|_| query(data, sql)) {
                 Ok(Some(value)) => {
                     self.copy.show("");
                     return Ok(value);
