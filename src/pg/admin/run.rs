@@ -13,7 +13,7 @@ use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
 use crate::pg::internals::numbers::STATEMENT_TIMEOUT;
-use crate::pg::internals::symbols::{disable_timeout, enable_timeout_after};
+use crate::pg::internals::symbols::{self, disable_timeout, enable_timeout_after};
 use crate::pg::{facts, fence, guc, shared, slot_copies, slots};
 use crate::server::auto_conf;
 use crate::server::reconciler::{
@@ -36,6 +36,9 @@ pub extern "C-unwind" fn pgraft_admin_worker_main(arg: pg_sys::Datum) {
     // SAFETY: the first calls of a background worker that requested a database connection. Without
     // a database name it can use the shared catalogs only, as the superuser that initdb created.
     unsafe {
+        // Before version 19, the default handler exits at once. In a critical section, as while a
+        // slot is saved, that would turn the shutdown of the server into a crash.
+        symbols::pqsignal(libc::SIGTERM, symbols::die);
         pg_sys::BackgroundWorkerUnblockSignals();
         // `transaction_timeout` is meant for users, and must not interrupt a failover.
         let (context, source) = (pg_sys::GucContext::PGC_SUSET, pg_sys::GucSource::PGC_S_OVERRIDE);

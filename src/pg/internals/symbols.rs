@@ -185,4 +185,6 @@ unsafe extern "C-unwind" {
     // postmaster/interrupt.h
     pub fn SignalHandlerForConfigReload();
     pub fn SignalHandlerForShutdownRequest();
+    /// tcop/tcopprot.h
+    pub fn die();
 }
