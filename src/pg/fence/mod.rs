@@ -52,6 +52,7 @@ mod session;
 mod standbys;
 mod stranded;
 mod subscription;
+mod template_copy;
 mod utility;
 
 pub(super) use admission::{

@@ -5,7 +5,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys;
 
-use super::{admission, commit, foreign, names};
+use super::{admission, commit, foreign, names, template_copy};
 use crate::pg::internals::symbols::standard_ProcessUtility;
 use crate::pg::{admin, read};
 
@@ -64,6 +64,10 @@ unsafe extern "C-unwind" fn process_utility(
             Kind::EndsPrepared => before_end_of_prepared(),
             Kind::Irreversible => before_irreversible_change(),
         }
+        let pstmt = match (*(*pstmt).utilityStmt).type_ {
+            pg_sys::NodeTag::T_CreatedbStmt => template_copy::logged(pstmt),
+            _ => pstmt,
+        };
         let next = match PREVIOUS {
             Some(previous) => previous,
             None => standard_ProcessUtility,

@@ -224,21 +224,18 @@ fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby_and_a_rewin
         run("shop", "DROP TABLE t; CREATE TABLE t AS SELECT 2 a")?;
         write(primary, 1).and_then(|()| await_rows(cluster, 2, 1))?;
         cluster.node_mut(2).kill_all();
-        cluster.node_mut(2).spawn()?;
-        await_log(cluster.node(2), "The replay would damage the database")?;
-        let mut ramds = cluster.start_healthy("")?;
+        cluster.node_mut(2).start()?;
         await_rows(cluster, 2, 1)?;
         let has = |node: &Node, database, row| {
             equal(psql(node, database, "TABLE t")?.trim(), row, database)
         };
         has(cluster.node(2), "copy", "1").and(has(cluster.node(2), "shop", "2"))?;
-        // The third server must not have to replay these commands again.
-        cluster.node(3).session()?.run("CHECKPOINT")?;
 
+        let mut ramds = cluster.start_healthy("")?;
         // The database in which the second command runs, and whether that makes a copy necessary.
         for (command, changed, is_copied) in [
             ("CREATE DATABASE a TEMPLATE shop STRATEGY file_copy", "a", false),
-            ("CREATE DATABASE b TEMPLATE shop STRATEGY file_copy", "shop", true),
+            ("CREATE DATABASE b TEMPLATE shop STRATEGY file_copy", "shop", false),
             ("ALTER DATABASE b SET TABLESPACE pg_default", "postgres", true),
         ] {
             let old = cluster.await_primary(SOON)?;
