@@ -24,7 +24,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
 .PHONY: test-pools test-losses test-times test-turn test-bugs test-extensions packages-to-test
-.PHONY: test-upstream
+.PHONY: test-upstream test-upgrade
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
@@ -143,7 +143,7 @@ test: test-fast test-promises
 
 # Needs root, and installs what the tests need.
 test-all: test-fast test-seeds test-bugs test-cluster test-versions test-packages test-pgrx \
-	test-extensions test-upstream test-migration test-images test-pools
+	test-upgrade test-extensions test-upstream test-migration test-images test-pools
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, and all cluster tests on each version of
@@ -162,7 +162,9 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
 	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver \
 	WalNotKept StartInRepair PauseMissed RefusedWalDropped HistoriesKept DrillNotReserved DrillArchived \
-	DrillPromoted RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen
+	DrillPromoted RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen \
+	UpgradeWithoutPause UpgradeNotHeld StandbyNotProved ConversionRepeated ConversionNotUndone \
+	SwitchBeforeOpening OpensWithoutStandbys AbortAfterOpening UpgradeNotOverseen KeptForEver
 
 # Tests without PostgreSQL.
 test-fast: test-units test-simulation
@@ -189,6 +191,7 @@ test-seeds:
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),15000,1500) MINUTES= SUBJECT=repairs
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,100) MINUTES= SUBJECT=recovery
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),500000,50000) MINUTES= SUBJECT=upgrades
 
 test-bugs:
 	@$(MAKE) simulate-bugs SEEDS=600 BUGS='$(SMOKE_BUGS)'
@@ -199,6 +202,7 @@ test-bugs:
 #   make simulate SEED=17 TRACE=1  one seed with a trace of all events
 #   make simulate SUBJECT=repairs  the repairs of ramd, and two sites
 #   make simulate SUBJECT=recovery the loss of a majority, and `pgraftctl recover`
+#   make simulate SUBJECT=upgrades major upgrades
 # THREADS=1 uses one core.
 export SEEDS MINUTES NODES SUBJECT SEED TRACE THREADS BUGS
 simulate:
@@ -245,7 +249,17 @@ test-sql:
 # All tests with PostgreSQL servers. TESTS='test(/^fence::/)' selects a file. Needs root.
 test-cluster:
 	@.ci/need-test-tools
-	@$(WITH_PGRAFT) $(call cluster_tests,-E '$(or $(TESTS),all())' $(PARTITION),$(NAMES))
+	@$(WITH_PGRAFT) $(call cluster_tests,-E '($(or $(TESTS),all())) - $(UPGRADES)' $(PARTITION),$(NAMES))
+
+# Upgrades from the major version OLD to that of PG_CONFIG. TESTS selects some of these tests.
+UPGRADES = test(/^upgrade::/)
+OLD = 17
+WITH_OLD_PGRAFT = export OLD_PG_CONFIG="$$(.ci/fetch-postgres $(OLD))"; \
+	$(MAKE) install PG_CONFIG="$$OLD_PG_CONFIG"
+test-upgrade:
+	@.ci/need-test-tools
+	@$(WITH_OLD_PGRAFT) $(QUICKLY) >&2; \
+	$(WITH_PGRAFT) $(call cluster_tests,-E '$(UPGRADES) & ($(or $(TESTS),all()))')
 
 test-losses:
 	@$(MAKE) test-cluster NAMES='--exact $(call listed,losses)'
@@ -276,7 +290,7 @@ test-share-%:
 		NAMES='--exact $(addprefix --skip ,$(call listed,promises) $(call listed,losses))'
 
 # What rarely breaks takes turns in .ci/run. The hash of the commit selects one; so does TURN=on-19.
-TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs pgrx extensions
+TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions
 TURN = $(word $(shell echo $$((0x$$(git rev-parse HEAD | cut -c -8) % $(words $(TURNS)) + 1))),$(TURNS))
 test-turn:
 	@echo "It is the turn of make test-$(TURN)."
@@ -392,8 +406,9 @@ soak:
 	.ci/weighted cargo run --quiet --locked -p pgraft-cluster --bin soak -- $$installs
 
 bench:
-	@$(if $(filter application,$(or $(FIGURES),application)),.ci/need-test-tools)
+	@$(if $(filter application upgrade,$(or $(FIGURES),application)),.ci/need-test-tools)
 	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
+	$(if $(filter upgrade,$(or $(FIGURES),upgrade)),$(WITH_OLD_PGRAFT) DESTDIR=;) \
 	$(MAKE) install PG_CONFIG="$$pg_config" DESTDIR=; \
 	$(if $(filter application load fresh,$(or $(FIGURES),load)), \
 		RELEASE_PG_CONFIG="$$(.ci/install-released $(FROM) '$(TARGET)')") \
@@ -444,13 +459,14 @@ help:
 	@echo "make test-seeds       simulate 300 clusters and many repairs"
 	@echo "make test-bugs        check that the simulator finds some deliberate bugs"
 	@echo "make test-cluster     run all tests with PostgreSQL servers; TESTS='test(/^fence::/)'"
+	@echo "make test-upgrade     upgrade clusters from PostgreSQL 17; OLD=18 PG_CONFIG=..."
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
 	@echo "make test-packages    install the packages on three Debian servers in containers"
 	@echo "make test-upstream    reproduce the faults of PostgreSQL that pgraft works around"
 	@echo "make test-extensions  run TimescaleDB, PostGIS, pgvector, pg_cron and pgaudit beside pgraft"
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
-	@echo "make test-migration   migrate clusters from repmgr and Patroni, and run pg_upgrade"
+	@echo "make test-migration   migrate clusters from repmgr and Patroni, and upgrade one"
 	@echo "make test-images      build the container image, and test a cluster of three containers"
 	@echo "make test-pools       run connection pools behind PgBouncer through restarts and switchovers"
 	@echo "make simulate         simulate clusters with faults; MINUTES=30 NODES=5 SUBJECT=repairs"

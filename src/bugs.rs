@@ -19,6 +19,8 @@ macro_rules! bugs {
             pub const FIRST_OF_RECOVERY: Bug = Bug::RecoveryByLog;
             /// This one and all later ones are in [`crate::repair`].
             pub const FIRST_OF_REPAIRS: Bug = Bug::RewindNotRecorded;
+            /// From this one on, they are in a major upgrade.
+            pub const FIRST_OF_UPGRADES: Bug = Bug::UpgradeWithoutPause;
 
             /// In words.
             pub fn what(self) -> &'static str {
@@ -243,6 +245,26 @@ bugs! {
     ForeignPauseEnded = "a rolling restart ends the pause of a user",
     /// No other restart can begin.
     RestartNotOverseen = "a rolling restart waits for ever for a node that is lost",
+    /// A standby is promoted when the primary stops.
+    UpgradeWithoutPause = "automatic failover stays on while the servers are upgraded",
+    /// The old server starts beside its conversion.
+    UpgradeNotHeld = "ramd starts a server that an upgrade has stopped",
+    /// Its tables lack commits.
+    StandbyNotProved = "a standby links its tables although it is not at the last checkpoint",
+    /// The first run has left its directories unusable.
+    ConversionRepeated = "an interrupted pg_upgrade is run again",
+    /// The old primary lacks its control file.
+    ConversionNotUndone = "an aborted upgrade leaves the files as pg_upgrade has left them",
+    /// An abort then costs its data directory.
+    SwitchBeforeOpening = "a standby gives up the old version before the log opens the new one",
+    /// The first commits are on one server.
+    OpensWithoutStandbys = "the new version opens before its standbys are ready",
+    /// Its commits are lost.
+    AbortAfterOpening = "an upgrade is aborted after the new version has opened",
+    /// Automatic failover stays paused.
+    UpgradeNotOverseen = "an upgrade waits for ever for a node that is lost",
+    /// A failover needs its answer.
+    KeptForEver = "a standby keeps the old version although the cluster needs it",
 }
 
 #[cfg(feature = "deliberate-bugs")]

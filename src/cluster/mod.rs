@@ -22,6 +22,7 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 pub mod trial;
+pub mod upgrade;
 pub mod uuid;
 pub mod version;
 pub mod wal_position;
@@ -48,6 +49,7 @@ pub use site::{Site, SiteRole};
 pub use state::{Applied, ClusterState, Command, Primary, TIMELINES_MAX, Timeline};
 pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE_BYTES_MAX};
 pub use trial::{Rejection, Trial};
+pub use upgrade::{Opening, UpgradeEntry};
 pub use uuid::Uuid;
 pub use version::{UPGRADE_ADVICE, Version};
 pub use wal_position::{

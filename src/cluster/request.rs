@@ -6,7 +6,7 @@
 
 use super::{
     Address, Amendment, Change, History, Impairment, Item, Recovery, RequestId, RoleChange,
-    SettingChanges, SharedSettings, Site, Survivor,
+    SettingChanges, SharedSettings, Site, Survivor, UpgradeEntry,
 };
 use crate::raft::{LogIndex, NodeId};
 
@@ -123,6 +123,11 @@ pub enum AdminRequest {
         epoch: u64,
         /// The news.
         amendment: Amendment,
+    },
+    /// ramd changes the record of a major upgrade. It learns the outcome from the record.
+    Upgrade {
+        /// What changes.
+        change: Box<UpgradeEntry>,
     },
     /// `pgraft_set_site()`
     SetSite {

@@ -7,7 +7,7 @@ use super::sessions::{RequestState, Sessions};
 use super::site::{DRILL_TIMELINES, SITE_SLOT, SiteRole};
 use super::{
     Amendment, Change, History, Member, Members, Move, RequestId, RoleChange, Rule, SettingChanges,
-    SharedSettings, Site, Source, Store, Switch, Trial, Uuid, Version, WalPosition,
+    SharedSettings, Site, Source, Store, Switch, Trial, UpgradeEntry, Uuid, Version, WalPosition,
 };
 use crate::bugs::{self, Bug};
 use crate::raft::{EntryId, LogIndex, NodeId};
@@ -179,6 +179,11 @@ pub enum Command {
     ReserveTimelines {
         /// No promotion takes this number or a lower one.
         last: u32,
+    },
+    /// A major upgrade goes on.
+    Upgrade {
+        /// What changes.
+        change: Box<UpgradeEntry>,
     },
 }
 
@@ -383,6 +388,7 @@ impl ClusterState {
                 }
                 Applied::Nothing
             }
+            Some(Command::Upgrade { change }) => self.upgrade(entry, *change),
             Some(Command::SetSite { site, primary }) => self.set_site(site, primary),
             Some(Command::SetVersion { version }) if version > self.version => {
                 self.version = version;
@@ -537,7 +543,7 @@ impl ClusterState {
         primary.epoch == self.epoch() + 1 && self.members.contains_key(&primary.node)
     }
 
-    fn name_primary(&mut self, primary: Primary) -> Applied {
+    pub(super) fn name_primary(&mut self, primary: Primary) -> Applied {
         if !self.may_name(primary) {
             return Applied::Nothing;
         }
@@ -561,7 +567,7 @@ impl ClusterState {
         }
     }
 
-    fn set_fork(&mut self, timeline: u32, fork: Switch) -> Applied {
+    pub(super) fn set_fork(&mut self, timeline: u32, fork: Switch) -> Applied {
         match self.timelines.get_mut(&timeline) {
             Some(Timeline { fork: unknown @ None, .. }) => {
                 (*unknown, self.awaits_primary) = (Some(fork), false);

@@ -16,10 +16,17 @@ pub const VALUE_BYTES_MAX: usize = 8192;
 /// Without it, millions of tiny items would not reach the size limit.
 pub const ITEM_BYTES: u64 = 64;
 
-/// The key of ramd's record of an operation across machines, such as a rolling restart. SQL neither
-/// shows nor changes it, and the limits of the store do not apply to it. It is in the store
-/// because the restart of an upgrade runs before the cluster version allows new commands.
+/// The key of ramd's record of a rolling restart. It is in the store because the restart for a new
+/// version of pgraft runs before the cluster version allows new commands.
 pub const OPERATION_KEY: &str = "\u{1}pgraft operation";
+/// The key of its record of a major upgrade.
+pub const UPGRADE_KEY: &str = "\u{1}pgraft upgrade";
+
+/// Whether the key belongs to ramd. SQL neither shows nor changes its value, and the limits of the
+/// store do not apply to it.
+pub fn is_of_ramd(key: &str) -> bool {
+    [OPERATION_KEY, UPGRADE_KEY].contains(&key)
+}
 
 /// A change of the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +59,7 @@ pub enum Change {
 pub enum LimitError {
     /// The key is empty.
     KeyEmpty,
-    /// The key is [`OPERATION_KEY`].
+    /// The key [`is_of_ramd`].
     KeyReserved,
     /// The key is longer than the limit.
     KeyTooLong {

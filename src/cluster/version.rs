@@ -21,7 +21,8 @@ impl Version {
     /// Adds the version to [`super::Command::Genesis`], [`super::ServerMessage`] and
     /// [`super::Trial`].
     pub const V1_3: Version = Version::of(1, 3);
-    /// Adds `synchronous_mode = auto`, which becomes the default, and [`super::History`].
+    /// Adds `synchronous_mode = auto`, which becomes the default, [`super::History`] and
+    /// [`super::UpgradeEntry`].
     pub const V1_4: Version = Version::of(1, 4);
     /// The latest version that this build supports.
     pub const LATEST: Version = Version::V1_4;

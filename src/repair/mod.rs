@@ -8,6 +8,7 @@
 //! - [`next`]: the repair, by a rewind or a copy
 //! - [`archive`]: the WAL that a former primary has not archived
 //! - [`rolling`]: the part of one node in a restart of several servers
+//! - [`upgrade`]: the upgrade of all servers to another major version
 //! - [`recovery`]: which survivor goes on after the loss of a majority
 //! - [`site`]: the changes between the roles of two sites, and their upkeep
 //!
@@ -27,6 +28,7 @@ pub mod site;
 pub mod start;
 mod step;
 pub mod turn;
+pub mod upgrade;
 
 use std::collections::VecDeque;
 

@@ -171,7 +171,7 @@ pub struct Server {
 }
 
 impl View {
-    fn server(&self, id: u32) -> Option<&Server> {
+    pub(super) fn server(&self, id: u32) -> Option<&Server> {
         self.servers.iter().find(|it| it.id == id)
     }
 

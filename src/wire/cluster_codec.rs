@@ -15,10 +15,10 @@ use crate::cluster::site::SERVERS_MAX;
 use crate::cluster::{
     Address, AdminRequest, Amendment, Cause, Change, ClusterState, Command, Done, Failure,
     FailureKind, Found, History, Item, KEY_BYTES_MAX, LeaderRequest, Loss, MOVES_MAX, Member,
-    Members, Move, NodeRequest, OUTCOMES_MAX, Primary, Query, Read, Recovery, Rejection, Request,
-    RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions, SharedSettings, Site,
-    SiteRole, Source, Store, Survivor, Switch, TIMELINES_MAX, Timeline, Trial, VALUE_BYTES_MAX,
-    Version, WalPosition, roles,
+    Members, Move, NodeRequest, OUTCOMES_MAX, Opening, Primary, Query, Read, Recovery, Rejection,
+    Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions, SharedSettings,
+    Site, SiteRole, Source, Store, Survivor, Switch, TIMELINES_MAX, Timeline, Trial, UpgradeEntry,
+    VALUE_BYTES_MAX, Version, WalPosition, roles,
 };
 use crate::raft::SNAPSHOT_BYTES_MAX;
 use crate::random::Random;
@@ -33,6 +33,8 @@ structs! {
     Rule { standbys, needed, loss_ms since V1_3 };
     Primary { node, epoch: valid_epoch, timeline };
     Switch { timeline, ends };
+    UpgradeEntry { expected: valid_option, record: valid_value, paused, opening };
+    Opening { node, system_identifier, begun };
     Timeline { epoch, fork };
     WalPosition { timeline, lsn, history: valid_history };
     RequestId { node, directory, session, serial, oldest } check valid_request_id;
@@ -90,6 +92,7 @@ enums! {
         20 = ReserveTimelines since V1_3 { last },
         21 = MovePrimary since V1_4 { primary, entry },
         22 = Amend since V1_4 { epoch, amendment },
+        23 = Upgrade since V1_4 { change },
     };
     Cause "cause of a change of the primary" {
         1 = Unknown,
@@ -178,6 +181,7 @@ enums! {
         8 = SetSite { site, node, timeline },
         9 = Judge { trial, node, why },
         10 = Amend { epoch, amendment },
+        11 = Upgrade { change },
     };
     Query "kind of query" {
         1 = Get { key: valid_key },
@@ -381,7 +385,9 @@ pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
         Command::BeginTrial { .. } | Command::Judge { .. } | Command::ReserveTimelines { .. } => {
             Version::V1_3
         }
-        Command::MovePrimary { .. } | Command::Amend { .. } => Version::V1_4,
+        Command::MovePrimary { .. } | Command::Amend { .. } | Command::Upgrade { .. } => {
+            Version::V1_4
+        }
         _ => cluster,
     };
     let mut bytes = Vec::new();

@@ -188,6 +188,7 @@ join_code() {
 # Runs commands on the server dbN, and confirms what they ask: run N COMMANDS
 run() {
     local commands asks="failover|init|leave|reinit|remove|restart|resume --force|site promote|stop|switchover"
+    asks+="|upgrade --to [0-9]+|upgrade finish"
     local code=""
     case $2 in
     *"pgraft-witness init --join"*) code=$(join_code pgraft-witness) ;;

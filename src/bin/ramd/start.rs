@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use pgraft::cluster::Address;
@@ -14,6 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::act::commands::Commands;
+use crate::act::upgrade::switch;
 use crate::act::{
     archived_timelines, archiver, control, hooks, interrupted, join, reconciler, site, stand_in,
 };
@@ -39,6 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs the daemon until it receives SIGTERM or SIGINT.
 pub fn run(options: &Options) -> Result<()> {
     pgraft::sys::use_one_arena();
+    // After `run_anew`, the process would be called "exe".
+    let _ = nix::sys::prctl::set_name(c"ramd");
     let settings = load_settings(options)?;
     if options.validate {
         return validate::run(&settings, options.print);
@@ -56,9 +61,12 @@ pub fn run(options: &Options) -> Result<()> {
     }
     create_state_directory(&settings.state)?;
     let mut lock = LockFile::lock(&settings.state)?;
+    logging::start(settings.log_level);
+    if switch::resume(&settings)? {
+        return Err(run_anew(options, &settings.path, pid_file.as_deref()));
+    }
     let history = History::open(&settings.state)?;
     let state = StateFile::open(&settings.state)?;
-    logging::start(settings.log_level);
     // Must come first, because pgraft.conf may be in the data directory.
     interrupted::restore(&settings, &state)?;
     if settings.data.join(LEFT_FILE).exists() {
@@ -109,9 +117,9 @@ pub fn run(options: &Options) -> Result<()> {
     operator.start()?;
     let api = listener.map(|listener| api::start(operator, listener));
     let api = api.transpose()?;
-    loop {
+    while !daemon.is_restarting() {
         match signals.pending().next() {
-            None => std::thread::sleep(POLL_INTERVAL),
+            None => std::thread::park_timeout(POLL_INTERVAL),
             Some(SIGHUP) => {
                 reopen_log(log_file.as_deref());
                 api.iter().for_each(|api| api::reload(api, &daemon.settings));
@@ -121,13 +129,29 @@ pub fn run(options: &Options) -> Result<()> {
         // Errors are ignored here. `pgraftctl doctor` reports a missing state directory.
         let _ = restore_state_directory(&daemon, &mut lock);
     }
-    log::info!("ramd exits; PostgreSQL keeps running");
+    match daemon.is_restarting() {
+        true => log::info!("ramd starts anew with another version of PostgreSQL"),
+        false => log::info!("ramd exits; PostgreSQL keeps running"),
+    }
     daemon.exit();
     // The next ramd continues an action that has not ended.
     let _ = reconciler.recv_timeout(EXIT_TIMEOUT);
     stand_in::finish();
     archiver::finish();
-    Ok(())
+    match daemon.is_restarting() {
+        true => Err(run_anew(options, &daemon.settings.path, pid_file.as_deref())),
+        false => Ok(()),
+    }
+}
+
+/// Replaces this process by a new ramd, even if its program has been replaced. The paths are
+/// absolute.
+fn run_anew(options: &Options, config: &Path, pid_file: Option<&Path>) -> Error {
+    let mut ramd = Command::new("/proc/self/exe");
+    ramd.arg0(std::env::args_os().next().unwrap_or_default()).arg("--config").arg(config);
+    ramd.args(pid_file.iter().flat_map(|file| ["--pid-file".as_ref(), *file]));
+    ramd.args(options.log_level.map(|level| format!("--log-level={level}")));
+    Error::system("run ramd anew")(ramd.args(options.daemonize.then_some("--daemonize")).exec())
 }
 
 fn load_settings(options: &Options) -> Result<Settings> {

@@ -160,6 +160,9 @@ impl<E: Effects> Operator<'_, E> {
             &AdminRequest::Amend { epoch, amendment } => {
                 self.propose(&Command::Amend { epoch, amendment })
             }
+            AdminRequest::Upgrade { change } => {
+                self.propose(&Command::Upgrade { change: change.clone() })
+            }
             AdminRequest::SetSite { site, node, timeline } => self.set_site(site, *node, *timeline),
         }
     }

@@ -281,6 +281,7 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
         }
         AdminRequest::SetSite { .. } => ("sites", Version::V1_2),
         AdminRequest::Judge { .. } => ("trials", Version::V1_3),
+        AdminRequest::Upgrade { .. } => ("major upgrades", Version::V1_4),
         _ => ("", Version::V1_0),
     };
     if cx.cluster.version < version {
@@ -294,12 +295,13 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
     }
     if cx.raft.role() == RoleKind::Leader {
         // A leader without a server is about to hand leadership off, unless no server runs. A
-        // setting may be the reason for that.
+        // setting or an upgrade may be the reason for that.
+        let is_upgrade = matches!(request, AdminRequest::Upgrade { .. });
         let is_removal = settings_of(&pending.task)
             .is_some_and(|(_, changes)| changes.values().all(Option::is_none));
         // A new leader would answer by a state that lacks the last changes.
         let is_informed = cx.leads_knowingly() || bugs::on(Bug::ChangeBeforeCommit);
-        return if is_informed && (cx.has_server() || is_removal) {
+        return if is_informed && (cx.has_server() || is_removal || is_upgrade) {
             operator.begin(request)
         } else {
             Step::Next(Stage::Waiting)

@@ -113,13 +113,15 @@ fn merged<E: Effects>(cx: &Context<E>, known: &Member, fresh: Member) -> Member 
     };
     let pg_port = fresh.pg_address.as_ref().map(Address::port);
     let pg_address = pg_port.and_then(|port| pg_address(&raft_address, port));
+    // A stand-in remembers the identifier from before an upgrade.
+    let of_server = fresh.system_identifier.filter(|_| pg_port.is_some());
     Member {
         id: known.id,
         name: fresh.name,
         raft_address,
         pg_address: pg_address.or(known.pg_address.clone()),
         directory: known.directory.or(fresh.directory),
-        system_identifier: fresh.system_identifier.or(known.system_identifier),
+        system_identifier: of_server.or(known.system_identifier).or(fresh.system_identifier),
         voter: known.voter,
         roles: known.roles.clone(),
     }

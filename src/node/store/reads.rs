@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
-use crate::cluster::store::OPERATION_KEY;
+use crate::cluster::store::is_of_ramd;
 use crate::cluster::{Done, Found, Query, Read};
 use crate::node::context::Context;
 use crate::node::effects::Effects;
@@ -139,17 +139,17 @@ fn answer<E: Effects>(cx: &mut Context<E>, token: u64, query: &Query) {
     let found = match query {
         Query::Get { key } => Found::Value(store.get(key).map(|item| item.value.clone())),
         Query::Keys { prefix } => {
-            Found::Keys(store.keys(prefix).filter(|key| *key != OPERATION_KEY).cloned().collect())
+            Found::Keys(store.keys(prefix).filter(|key| !is_of_ramd(key)).cloned().collect())
         }
         Query::Items => {
             let items = store
                 .items()
-                .filter(|(key, _)| *key != OPERATION_KEY)
+                .filter(|(key, _)| !is_of_ramd(key))
                 .map(|(key, item)| (key.clone(), item.clone()));
             Found::Items(items.collect())
         }
     };
-    let is_of_ramd = matches!(query, Query::Get { key } if key == OPERATION_KEY);
-    cx.fx.count(Counter::StoreReads, u64::from(!is_of_ramd));
+    let is_hidden = matches!(query, Query::Get { key } if is_of_ramd(key));
+    cx.fx.count(Counter::StoreReads, u64::from(!is_hidden));
     cx.answers.push((token, Ok(Done { found, ..Done::default() })));
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::quota::StoreQuota;
-use crate::cluster::store::OPERATION_KEY;
+use crate::cluster::store::is_of_ramd;
 use crate::cluster::{
     Answer, Change, Command, Done, Failure, FailureKind, KEY_BYTES_MAX, LeaderRequest,
     OUTCOMES_MAX, RequestId, Uuid, VALUE_BYTES_MAX,
@@ -199,7 +199,7 @@ impl StoreWrites {
             return Ok(()); // the node that sent it finds the outcome in the log
         }
         let (key_max, value_max) = (cx.config.kv_key_bytes_max, cx.config.kv_value_bytes_max);
-        let is_limited = change.key() != OPERATION_KEY;
+        let is_limited = !is_of_ramd(change.key());
         if is_limited && let Err(error) = change.check(key_max, value_max) {
             return Err(Refusal::Final(failures::beyond_limit(&error)));
         }

@@ -6,7 +6,7 @@
 use pgrx::iter::SetOfIterator;
 use pgrx::pg_extern;
 
-use crate::cluster::store::OPERATION_KEY;
+use crate::cluster::store::is_of_ramd;
 use crate::cluster::{Change, Found, KEY_BYTES_MAX, LimitError, Query, Read, VALUE_BYTES_MAX};
 use crate::node::failures::beyond_limit;
 use crate::pg::backend::command;
@@ -104,7 +104,7 @@ fn checked_key(key: Option<&[u8]>) -> String {
     let key = checked_prefix("key", key);
     if key.is_empty() {
         refuse(LimitError::KeyEmpty);
-    } else if key == OPERATION_KEY {
+    } else if is_of_ramd(&key) {
         refuse(LimitError::KeyReserved);
     }
     key

@@ -48,6 +48,7 @@ mod small_disk;
 pub mod soak;
 mod status;
 pub mod timeline;
+mod upgrade;
 pub mod variables;
 mod wait;
 mod witness;

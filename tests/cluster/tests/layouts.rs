@@ -5,9 +5,13 @@ use pgraft_cluster::{Cluster, Node, Options, Result, wait_for};
 
 /// Forms a cluster of three servers. Each has its own directory for the tablespace of table t.
 pub fn with_tablespace(name: &str, postgresql: &str) -> Result<Cluster> {
-    let options =
-        Options { nodes: 1, failover: true, postgresql: postgresql.to_owned(), ..Options::calm() };
-    let mut cluster = Cluster::start(name, options)?;
+    let postgresql = postgresql.to_owned();
+    with_tablespace_and(name, Options { failover: true, postgresql, ..Options::calm() })
+}
+
+/// The same with these options.
+pub fn with_tablespace_and(name: &str, options: Options) -> Result<Cluster> {
+    let mut cluster = Cluster::start(name, Options { nodes: 1, ..options })?;
     let node = cluster.node(1);
     let location = node.place.folder.join("tablespace");
     let made = node.command("/bin/mkdir").arg(&location).status();

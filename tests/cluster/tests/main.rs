@@ -91,6 +91,7 @@ mod takeover;
 mod times;
 mod unlogged_changes;
 mod unusual;
+mod upgrade;
 mod votes;
 mod wal_disk;
 mod web_page;

@@ -11,6 +11,7 @@
 //! - `scenario` has the functions with which tests control a world without faults
 //!   (`tests/scenarios/`).
 //! - `repairs` is a world of its own, in which ramd repairs servers and changes sites.
+//! - `upgrades` is another one, in which all servers get a new major version.
 //! - [`run`] plays one seed: a period of faults, after which the cluster must recover.
 
 mod admin;
@@ -37,6 +38,7 @@ mod settings;
 mod streaming;
 mod themes;
 mod trace;
+pub mod upgrades;
 mod worker;
 mod world;
 mod writers;

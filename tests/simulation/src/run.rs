@@ -167,6 +167,8 @@ pub enum Subject {
     Repairs,
     /// The loss of a majority, and `pgraftctl recover`.
     Recovery,
+    /// A major upgrade.
+    Upgrades,
 }
 
 /// Plays a seed. Panics if a guarantee is violated.
@@ -174,6 +176,7 @@ pub fn run(seed: u64, subject: Subject, aloud: bool) -> Outcome {
     let nodes = match subject {
         Subject::Cluster(nodes) => nodes,
         Subject::Repairs => return crate::repairs::run(seed, aloud),
+        Subject::Upgrades => return crate::upgrades::run(seed, aloud),
         Subject::Recovery => return crate::recovery::run(seed, aloud),
     };
     let mut random = Random::new(seed);
@@ -384,7 +387,9 @@ impl World {
             let start = crate::nemesis::Mend::Start(node);
             self.schedule(self.now_ns + 100_000_000, What::Mend(start));
         }
-        if self.up(leader).is_some_and(|up| up.consensus.cluster().paused) {
+        // The rewind may have stopped the leader.
+        let Some(up) = self.up(leader) else { return };
+        if up.consensus.cluster().paused {
             self.request(leader, AdminRequest::SetPaused { paused: false }, 2500);
         }
         for member in self.cluster(leader).members.clone().values() {

@@ -1,11 +1,11 @@
 //! Tests that runs can be repeated, and plays a few seeds in every build.
 
-use pgraft_simulation::repairs;
 use pgraft_simulation::{Subject, run};
+use pgraft_simulation::{repairs, upgrades};
 
 #[test]
 fn two_runs_of_a_seed_are_identical() {
-    for subject in [Subject::Cluster(5), Subject::Repairs] {
+    for subject in [Subject::Cluster(5), Subject::Repairs, Subject::Upgrades] {
         for seed in 0..8 {
             let (one, other) = (run(seed, subject, false), run(seed, subject, false));
             assert_eq!((one.hash, one.stats), (other.hash, other.stats), "seed {seed}");
@@ -45,6 +45,18 @@ fn the_seeds_of_repairs_reach_every_action_of_ramd() {
     ] {
         for name in names.split(' ') {
             assert!(reached.contains(&format!("{group} {name}")), "{group} {name}");
+        }
+    }
+}
+
+#[test]
+fn the_seeds_of_upgrades_end_a_ramd_at_each_moment_of_each_step() {
+    let reached = std::collections::BTreeSet::from_iter((0..8000).flat_map(upgrades::reached));
+    let steps = "Report Note Begin Check Stop Start Control Convert Assemble StageEmpty Complete \
+                 Switch Copy Maintain Undo RemoveOld Forget";
+    for moment in ["Before", "Within", "After"] {
+        for step in steps.split_whitespace() {
+            assert!(reached.contains(&format!("{moment} {step}")), "{moment} {step}");
         }
     }
 }

@@ -82,7 +82,13 @@ fn stop_with_patience(
             due.set(Instant::now() + SENDERS_TIMEOUT);
             // During the last checkpoint, the senders stay, so that standbys receive it.
             if control_data::read(server).is_ok_and(|control| control.state != "shutting down") {
-                end_senders(server);
+                // The checkpoint waits for logical consumers, and the standbys need it.
+                let logical =
+                    Vec::from_iter(senders(server).filter(|it| !has_title(*it, "streaming")));
+                match logical.is_empty() {
+                    true => end_senders(server),
+                    false => logical.into_iter().for_each(|pid| send(pid, Signal::SIGTERM)),
+                }
             }
         }
     };

@@ -24,6 +24,9 @@ use crate::observe::checkpoint::with_label;
 use crate::observe::server::Server;
 use crate::observe::{configuration, control_data, primary, unlogged_changes};
 
+/// Tells the copies for standbys from the backups of users.
+pub const LABEL: &str = "copy for a standby of pgraft";
+
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
     pub server: &'a Server,
@@ -98,7 +101,7 @@ impl Copier<'_> {
         let rate = self.daemon.settings.copy_max_rate.map(|rate| format!("--max-rate={rate}"));
         let program = self
             .client(&self.server.program("pg_basebackup"), "--dbname", source)?
-            .args(["-X", "stream", "-c", "fast", "--no-password", "-D"])
+            .args(["-X", "stream", "-c", "fast", "--no-password", "--label", LABEL, "-D"])
             .arg(&to.data)
             .args(to.mappings().chain(rate).chain(more));
         let ended = self.guarded(program).run_with(self.daemon, Duration::MAX, last_part)?;

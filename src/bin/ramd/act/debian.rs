@@ -13,9 +13,14 @@ fn read(config_file: &Path, name: &str) -> Vec<(String, String)> {
     text.lines().filter_map(parse_line).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Adds the variables in `environment`.
+/// The variables in `environment`.
+pub fn variables(config_file: &Path) -> Vec<(String, String)> {
+    read(config_file, "environment")
+}
+
+/// Adds them to a program.
 pub fn environment(program: Program, config_file: &Path) -> Program {
-    read(config_file, "environment").iter().fold(program, |it, (name, value)| it.env(name, value))
+    variables(config_file).iter().fold(program, |it, (name, value)| it.env(name, value))
 }
 
 /// Adds them and the options in `pg_ctl.conf` to `pg_ctl start`.

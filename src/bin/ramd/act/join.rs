@@ -36,7 +36,8 @@ pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
         // The administrator may have named another member.
         return daemon.state.update(|state| state.joining = Some(member.to_string()));
     }
-    if server.has_data() {
+    // A member may wait for its copy after an upgrade.
+    if server.has_data() || settings.data.join(pgraft::member_files::MARKER).exists() {
         return Ok(());
     }
     if !new_directory::is_unused(&settings.data)? {

@@ -11,6 +11,7 @@
 //! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
 //! - `join` makes a new member; `config_copy` gives it the configuration of another one
 //! - `site` moves the writes between two sites, and watches the other site
+//! - `upgrade` gives the server another major version
 //! - `hooks` runs the user's programs, and `stand_in` votes while the server cannot
 
 pub mod archived_timelines;
@@ -44,3 +45,4 @@ mod start_options;
 pub mod swap;
 pub mod tablespaces;
 mod unarchived;
+pub mod upgrade;

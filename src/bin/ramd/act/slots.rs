@@ -34,15 +34,7 @@ const RESTART_LSN: std::ops::Range<usize> = 96..104;
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let lsn_max = read_label(to)?.map_or(u64::MAX, |(_, [_, redo])| redo.0);
     let permanent = read_text(&from.join(LIST))?.unwrap_or_default();
-    let mut slots = Vec::new();
-    for entry in entries(&from.join("pg_replslot"))? {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        // PostgreSQL or an earlier attempt may have left a directory with a suffix.
-        if entry.path().is_dir() && !name.contains('.') {
-            let state = read(&entry.path().join("state"))?.filter(|state| is_intact(state));
-            slots.extend(state.map(|state| (name, state)));
-        }
-    }
+    let slots = states(from)?;
     let logical = slots.iter().filter(|(_, state)| !is_physical(state));
     let logical_lsn = logical.map(|(_, state)| restart_lsn(state)).filter(|lsn| *lsn != 0).min();
     for (name, state) in slots.into_iter().filter(|(_, state)| is_physical(state)) {
@@ -64,6 +56,26 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The physical slots of a stopped server, and whether each keeps WAL.
+pub fn physical(data: &Path) -> Result<Vec<(String, bool)>> {
+    let states = states(data)?.into_iter().filter(|(_, state)| is_physical(state));
+    Ok(states.map(|(name, state)| (name, restart_lsn(&state) != 0)).collect())
+}
+
+/// The names and the states of the slots that are intact.
+fn states(data: &Path) -> Result<Vec<(String, Vec<u8>)>> {
+    let mut slots = Vec::new();
+    for entry in entries(&data.join("pg_replslot"))? {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // PostgreSQL or an earlier attempt may have left a directory with a suffix.
+        if entry.path().is_dir() && !name.contains('.') {
+            let state = read(&entry.path().join("state"))?.filter(|state| is_intact(state));
+            slots.extend(state.map(|state| (name, state)));
+        }
+    }
+    Ok(slots)
 }
 
 /// Lets the slots of the members on a crashed primary keep the WAL from its last checkpoint on.

@@ -63,8 +63,7 @@ impl Layout {
             .copied_tablespaces
             .first()
             .and_then(|dir| Some(dir.file_name()?.to_owned()));
-        let folder = earlier
-            .unwrap_or_else(|| format!("{PREFIX}{}-{}", daemon.pgraft.node_id, unix_ms()).into());
+        let folder = earlier.unwrap_or_else(|| new_folder(daemon));
         let mut tablespaces = Vec::new();
         for [oid, name, location] in primary::tablespaces(daemon, source)? {
             // This server may have the tablespace in another location than the source.
@@ -130,6 +129,15 @@ impl Layout {
         Ok(wanted == Some(locations(&self.data)?)
             && read(&self.data.join("tablespace_map"))?.is_none_or(|map| map.is_empty()))
     }
+}
+
+fn new_folder(daemon: &Daemon) -> OsString {
+    format!("{PREFIX}{}-{}", daemon.pgraft.node_id, unix_ms()).into()
+}
+
+/// A directory for the WAL of another server, if that of the present one is on a disk of its own.
+pub fn new_wal_location(daemon: &Daemon) -> Option<PathBuf> {
+    wal_location(&daemon.settings.data).map(|wal| chosen_by_user(&wal).join(new_folder(daemon)))
 }
 
 /// Fails if a tablespace in which this server has had tables is empty on the source of a repair.

@@ -4,12 +4,17 @@ use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
 use super::{Api, changes, envelope, node, watch, withheld};
+use crate::act::upgrade::{bundle, record};
 use crate::base::api_client::Access;
 use crate::base::clock::iso8601;
 use crate::changes::recovery;
 use crate::inventory::{VIEW_PATH, doctor, rolling, rounds, settings};
-use crate::model::answer::{ApiError, Events, LastRestart, Log, Moments, OneOperation, TimedEvent};
-use crate::model::change::{Change, Command, DRAIN_PATH, Empty, RESTART_PATH, ROUTES, parse_body};
+use crate::model::answer::{
+    ApiError, Events, LastRestart, LastUpgrade, Log, Moments, OneOperation, TimedEvent,
+};
+use crate::model::change::{
+    Change, Command, DRAIN_PATH, Empty, RESTART_PATH, ROUTES, UPGRADE_PATH, parse_body,
+};
 use crate::model::checks;
 use crate::model::event::Event;
 use crate::model::member::Role;
@@ -115,6 +120,8 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         (checks::PATH, Read(|api, _| envelope::json(200, rounds::readiness(api)))),
         ("/api/v1/watch", Read(watch::answer)),
         (RESTART_PATH, ReadSecret(restart)),
+        (UPGRADE_PATH, ReadSecret(upgrade)),
+        (bundle::PATH, ReadSecret(new_catalogs)),
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),
         ("/api/v1/doctor", ReadSecret(examine)),
@@ -143,6 +150,24 @@ fn restart(api: &Api, _: &Request) -> Response {
             LastRestart { restart: stored.record },
         ),
         Err(error) => error.response(),
+    }
+}
+
+fn upgrade(api: &Api, _: &Request) -> Response {
+    let answer = |_| {
+        let mut upgrade = record::refresh(&api.daemon, &api.monitor).as_deref().cloned();
+        upgrade.iter_mut().flat_map(|it| &mut it.outlook).for_each(|it| it.key.clear());
+        envelope::answer(200, "the last major upgrade", LastUpgrade { upgrade })
+    };
+    rolling::page(api).map_or_else(|error| error.response(), answer)
+}
+
+fn new_catalogs(api: &Api, request: &Request) -> Response {
+    let number = |name| request.param(name).and_then(|it| it.parse::<u64>().ok());
+    let part = number("id").zip(number("offset"));
+    match part.and_then(|(id, offset)| bundle::part(&api.daemon.settings, id, offset).ok()) {
+        Some(bytes) => Response::new(200, "application/octet-stream", bytes),
+        None => ApiError::new(404, "not_found", "this node lacks these catalogs").response(),
     }
 }
 

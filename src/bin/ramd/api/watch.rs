@@ -61,6 +61,8 @@ fn next(api: &Api, since: Option<&str>, deadline: Instant) -> Watch {
             let page = page.or_else(|| Page::of_stand_in(api.daemon.stand_in_page));
             let snapshot = api.monitor.latest();
             watch = Watch::of(page.as_ref(), snapshot.server.info.as_ref(), now_boottime_ns());
+            watch.is_upgrading =
+                api.daemon.upgrade().1.as_ref().is_some_and(|it| it.phase.is_outage());
             since != Some(&watch.version) || Instant::now() >= deadline
         },
     );

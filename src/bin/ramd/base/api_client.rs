@@ -15,6 +15,7 @@ use ureq::{Agent, Body};
 
 use super::authority::{Authority, Purpose};
 use super::client_tls::{self, TlsFiles};
+use super::settings::Settings;
 use super::threads;
 
 /// A machine without power does not answer at all.
@@ -69,6 +70,18 @@ impl ApiClient {
         let tls = files.map(client_tls::config).transpose()?.unwrap_or_default();
         let has_authorities = files.is_some_and(|files| files.ca.is_some());
         Ok(ApiClient { has_authorities, ..ApiClient::with(Purpose::Token, tls, timeout) })
+    }
+
+    /// The client of a ramd for the others. It shows them its own certificate. It accepts the
+    /// authorities of client certificates, and the certificates in its own file, which may be shared.
+    pub fn of_node(settings: &Settings, timeout: Duration) -> Result<ApiClient, String> {
+        let files = settings.http_tls().map(|own| TlsFiles {
+            ca: Some(own.ca.unwrap_or_else(|| own.cert.clone())),
+            identity: Some((own.cert, own.key)),
+            with_system: true,
+        });
+        let needs_tls = settings.http_cluster_urls.iter().any(|url| url.starts_with("https:"));
+        ApiClient::new(files.or(needs_tls.then(TlsFiles::default)).as_ref(), timeout)
     }
 
     /// A client whose secret is a join code.

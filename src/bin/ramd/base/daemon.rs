@@ -5,10 +5,12 @@ use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::Thread;
 
 use pgraft::cluster::Version;
 use pgraft::config::Config;
 use pgraft::protection::Protection;
+use pgraft::repair::upgrade::Upgrade;
 use pgraft::repair::{Cause, Fault};
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::StatusPage;
@@ -24,6 +26,9 @@ use super::threads;
 use crate::model::cluster::SiteLink;
 use crate::model::member::Trouble;
 use crate::model::reporter::Activity;
+
+/// The record of the last major upgrade, after so much of the log.
+pub type KnownUpgrade = (u64, Option<Arc<Upgrade>>);
 
 #[derive(Clone, Debug)]
 pub struct Daemon {
@@ -48,7 +53,10 @@ pub struct Daemon {
     pub pgraft_conf: Arc<PgraftConf>,
     activity: Arc<Mutex<Activity>>,
     site_link: Arc<Mutex<SiteLink>>,
+    upgrade: Arc<Mutex<KnownUpgrade>>,
     exiting: Arc<AtomicBool>,
+    restarting: Arc<AtomicBool>,
+    main: Thread,
     data_lock: Arc<Mutex<Option<File>>>,
 }
 
@@ -68,7 +76,10 @@ impl Daemon {
             stand_in_page: StatusPage::private(),
             activity: Arc::default(),
             site_link: Arc::default(),
+            upgrade: Arc::default(),
             exiting: Arc::default(),
+            restarting: Arc::default(),
+            main: std::thread::current(),
             data_lock: Arc::default(),
         }
     }
@@ -123,6 +134,10 @@ impl Daemon {
         threads::lock(&self.site_link)
     }
 
+    pub fn upgrade(&self) -> MutexGuard<'_, KnownUpgrade> {
+        threads::lock(&self.upgrade)
+    }
+
     pub fn set_progress(&self, progress: String) {
         self.lock_activity().progress = progress;
     }
@@ -153,6 +168,17 @@ impl Daemon {
     /// Asks all threads to end.
     pub fn exit(&self) {
         self.exiting.store(true, Ordering::SeqCst);
+    }
+
+    /// The same, and has the main thread run ramd anew.
+    pub fn restart(&self) {
+        self.restarting.store(true, Ordering::SeqCst);
+        self.exit();
+        self.main.unpark();
+    }
+
+    pub fn is_restarting(&self) -> bool {
+        self.restarting.load(Ordering::SeqCst)
     }
 
     pub fn is_exiting(&self) -> bool {

@@ -10,7 +10,7 @@ use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
 
 use super::operations::{Outcome, Running};
-use super::{COMMAND_TIMEOUT, Operator, POLL_INTERVAL, SQL_TIMEOUT, recovery, settings};
+use super::{COMMAND_TIMEOUT, Operator, POLL_INTERVAL, SQL_TIMEOUT, recovery, settings, upgrade};
 use crate::act::{config_copy, old_server, site};
 use crate::base::api_error::{UNKNOWN_HINT, api_error};
 use crate::base::error::SqlError;
@@ -68,6 +68,8 @@ pub fn execute(
         Executor::Cancel => operator.update_schedule(|state| state.scheduled.clear()),
         Executor::RestartAll(record) => rolling::begin(operator, record),
         Executor::CancelRestart => rolling::cancel(operator),
+        Executor::BeginUpgrade(record) => upgrade::begin(operator, record),
+        Executor::Upgrade(id, event) => upgrade::report(operator, *id, event),
         Executor::CancelCopy => {
             old_server::cancel_copy(&operator.daemon, COMMAND_TIMEOUT).map_err(ApiError::from)
         }

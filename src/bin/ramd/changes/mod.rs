@@ -2,7 +2,7 @@
 //!
 //! - `planning`: collects the facts for a plan, and makes a dry run
 //! - `execute`, `operations`: the execution of a change, and its progress
-//! - `schedule`, `rolling`: what a thread continues after its request has ended
+//! - `schedule`, `rolling`, `upgrade`: what a thread continues after its request has ended
 //! - `settings`, `recovery`, `witness`: the changes that need more than one call
 
 mod execute;
@@ -12,6 +12,7 @@ pub mod recovery;
 mod rolling;
 mod schedule;
 mod settings;
+mod upgrade;
 pub mod witness;
 
 use std::ops::Deref;
@@ -62,14 +63,15 @@ impl Operator {
         Arc::new(Operator { facts, commands, operations: Operations::default() })
     }
 
-    /// Starts the thread for planned switchovers and rolling restarts.
+    /// Starts the thread for planned switchovers, rolling restarts and the oversight of upgrades.
     pub fn start(self: &Arc<Self>) -> error::Result<()> {
         let (operator, mut attempted) = (self.clone(), None);
-        let mut restart = rolling::Runner::default();
+        let (mut restart, mut upgrade) = (rolling::Runner::default(), upgrade::Overseer::default());
         threads::spawn("ramd operation", move || {
             while !operator.daemon.is_exiting() {
                 schedule::turn(&operator, &mut attempted);
                 restart.turn(&operator);
+                upgrade.turn(&operator);
                 sleep(TURN_INTERVAL);
             }
         })

@@ -8,7 +8,7 @@ use pgraft::repair::site::SiteChange;
 use super::execute::on_own_or_leader;
 use super::{Operator, POLL_INTERVAL, SQL_TIMEOUT, settings};
 use crate::act::start::{check_pgraft_files, check_space, predict};
-use crate::act::{config_copy, next_start, rejoin, site};
+use crate::act::{config_copy, next_start, rejoin, site, upgrade};
 use crate::base::api_error::{CANNOT_CONNECT_NOW, api_error};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
@@ -24,7 +24,7 @@ use crate::observe::sql::{Target, query};
 use crate::observe::{configuration, hidden_edits, unloaded};
 use crate::report::inventory::Inventory;
 use crate::report::plan::review::cut_by_restart;
-use crate::report::plan::{Executor, Plan};
+use crate::report::plan::{self, Executor, Plan};
 
 /// How long a change waits for a server that is starting. pgraftctl waits 5 s for the answer.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,6 +62,11 @@ impl Operator {
 
     /// The plan of a change, with what it would mean and destroy.
     pub(super) fn plan(&self, change: &Change) -> Result<Plan, ApiError> {
+        if change.is_of_upgrade() {
+            rolling::page(self)?;
+            let last = upgrade::record::refresh(&self.daemon, &self.monitor);
+            return plan::upgrade::plan(change, &self.cluster(), last.as_deref());
+        }
         let begun = Instant::now();
         let mut plan = self.settled_plan(change)?;
         if let Executor::Site(change, servers) = &plan.executor {

@@ -75,7 +75,7 @@ impl Runner {
     }
 }
 
-fn view(operator: &Operator, page: &Page, cluster: &Cluster) -> View {
+pub(super) fn view(operator: &Operator, page: &Page, cluster: &Cluster) -> View {
     let server = |it: &Member| Server {
         id: it.id,
         name: it.name.clone(),

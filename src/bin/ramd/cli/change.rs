@@ -79,6 +79,17 @@ pub fn execute_quietly(client: &Client, change: &Change) -> Result<String, Failu
     message_of(follow(client, send(client, change, "wait=false")?, true)?)
 }
 
+/// The same for a plan that the user has confirmed.
+pub fn execute_plan(
+    client: &Client,
+    change: &Change,
+    plan: &DryRun,
+    force: bool,
+) -> Result<String, Failure> {
+    let query = format!("wait=false&force={force}&plan={}", plan.plan);
+    message_of(follow(client, send(client, change, &query)?, true)?)
+}
+
 fn exit_of(operation: &Operation) -> Exit {
     match operation.state {
         State::Done => Exit::Success,
@@ -106,12 +117,16 @@ fn send(client: &Client, change: &Change, query: &str) -> Result<Answer, Failure
     )
 }
 
+/// Fails if nobody could confirm `what`.
+pub fn check_terminal(what: &str) -> Result<(), Failure> {
+    let hint = "Add --yes, because there is no terminal to ask for confirmation.";
+    let failure = || Failure::new(Exit::Usage, format!("this would {what}")).hint(hint);
+    stdin().is_terminal().then_some(()).ok_or_else(failure)
+}
+
 /// Asks whether to do `what`, such as "stop the server".
 pub fn confirm(what: &str) -> Result<(), Failure> {
-    if !stdin().is_terminal() {
-        let hint = "Add --yes, because there is no terminal to ask for confirmation.";
-        return Err(Failure::new(Exit::Usage, format!("this would {what}")).hint(hint));
-    }
+    check_terminal(what)?;
     eprint!("This will {what}. Continue? [y/N] ");
     let mut line = String::new();
     // An unreadable answer is no confirmation.

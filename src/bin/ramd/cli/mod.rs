@@ -5,6 +5,7 @@
 //! - `change` — requests a change, asks for confirmation, and shows its progress
 //! - `init` — configures this machine's server, and creates a cluster or joins one
 //! - `servers` — starts, stops and restarts the servers of one or all nodes
+//! - `upgrade` — another major version of PostgreSQL
 //! - `recover`, `leave` — after the loss of a majority; makes a server a plain one
 //! - `config` — the settings of the cluster; `superuser` changes those that need a grant
 //! - `watcher` — learns of changes of the primary; `watch` prints them, `follow` tells PgBouncer
@@ -43,6 +44,7 @@ mod show;
 mod site;
 mod superuser;
 mod times;
+mod upgrade;
 mod watch;
 mod watcher;
 
@@ -234,6 +236,11 @@ pub enum Command {
         #[command(flatten)]
         force: Force,
     },
+    /// Upgrade all servers to another major version of PostgreSQL
+    ///
+    /// All nodes are checked first, and the primary rehearses the upgrade; --dry-run ends there.
+    /// The cluster goes on with the upgrade if this command is interrupted.
+    Upgrade(upgrade::Options),
     /// Reload the configuration of PostgreSQL
     Reload(Servers),
     /// Replace the data of a standby by a new copy of the primary
@@ -480,6 +487,7 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Restart { servers: Servers { target, how }, in_place, force, .. } => {
             restart::run(&how.with(*force), target.node.as_deref(), *in_place)
         }
+        Command::Upgrade(options) => upgrade::run(options),
         Command::Reload(servers) => servers.run(Reload),
         Command::Reinit { node, cancel: true, how, .. } => servers::cancel_copy(how, node),
         Command::Reinit { node, force, how, .. } => servers::one(&how.with(*force), Reinit, node),

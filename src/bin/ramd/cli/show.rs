@@ -33,6 +33,10 @@ fn table<const N: usize>(rows: &[[String; N]]) -> String {
     rows.iter().map(line).collect()
 }
 
+pub fn lines(lines: &[String]) -> String {
+    lines.iter().map(|line| text(line) + "\n").collect()
+}
+
 /// Control characters could change the terminal.
 pub fn text(text: &str) -> String {
     text.replace(char::is_control, " ")

@@ -96,6 +96,7 @@ impl Collector {
             keeps_vote,
             activity,
             site_link: self.daemon.site_link().clone(),
+            upgrade: self.daemon.upgrade().1.clone(),
             unix_ms: unix_ms(),
             now_ns: now_boottime_ns(),
         }

@@ -10,7 +10,6 @@ use serde_json::Value;
 use ureq::http::Uri;
 
 use crate::base::api_client::{Access, ApiClient, SendError};
-use crate::base::client_tls::TlsFiles;
 use crate::base::secrets::read_tokens;
 use crate::base::settings::Settings;
 use crate::base::threads;
@@ -159,21 +158,8 @@ impl Peers {
         if let Some((agent, _)) = agent.as_ref().filter(|(_, read)| *read == modified) {
             return Ok(agent.clone());
         }
-        let needs_tls = self.0.settings.http_tls().is_some()
-            || self.0.settings.http_cluster_urls.iter().any(|url| url.starts_with("https:"));
-        let new = ApiClient::new(needs_tls.then(|| self.tls_files()).as_ref(), TIMEOUT)?;
+        let new = ApiClient::of_node(&self.0.settings, TIMEOUT)?;
         Ok(agent.insert((new, modified)).0.clone())
-    }
-
-    /// This node shows the other ramds its own certificate. It accepts the authorities of client
-    /// certificates, and the certificates in its own file, which may be shared.
-    fn tls_files(&self) -> TlsFiles {
-        let Some(own) = &self.0.settings.http_tls() else { return TlsFiles::default() };
-        TlsFiles {
-            ca: Some(own.ca.clone().unwrap_or_else(|| own.cert.clone())),
-            identity: Some((own.cert.clone(), own.key.clone())),
-            with_system: true,
-        }
     }
 
     fn requests(&self) -> MutexGuard<'_, BTreeMap<String, Request>> {

@@ -8,11 +8,10 @@ use crate::act::standby::check_conninfo;
 use crate::base::error::{Error, Result};
 use crate::base::files::check_writable;
 use crate::base::lock;
-use crate::base::program::Program;
 use crate::base::secrets::read_tokens;
 use crate::base::settings::Settings;
 use crate::observe::page::PageReader;
-use crate::observe::server::Server;
+use crate::observe::server::{Server, major_of};
 
 /// Checks the files and programs that the settings name. Returns the content of `pgraft.conf`.
 pub fn check(settings: &Settings) -> Result<Config> {
@@ -58,14 +57,9 @@ pub fn check_agreement(settings: &Settings, pgraft: &Config) -> Result<()> {
 /// Checks that PostgreSQL's programs have the version of the data directory.
 pub fn check_programs(server: &Server) -> Result<()> {
     let program = server.program("postgres");
-    let output = Program::new(&program).arg("--version").output()?;
-    // "postgres (PostgreSQL) 18.1"
-    let version = output.split_whitespace().nth(2).unwrap_or_default();
-    let major = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
-    match server.data_version().filter(|data_version| data_version != major) {
-        Some(data_version) => {
-            Err(Error::ProgramVersion { program, version: version.to_owned(), data_version })
-        }
+    let (major, version) = major_of(&program)?;
+    match server.data_version().filter(|data_version| *data_version != major) {
+        Some(data_version) => Err(Error::ProgramVersion { program, version, data_version }),
         None => Ok(()),
     }
 }

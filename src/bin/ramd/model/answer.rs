@@ -57,6 +57,11 @@ pub struct OneOperation {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+pub struct LastUpgrade {
+    pub upgrade: Option<pgraft::repair::upgrade::Upgrade>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
 pub struct LastRestart {
     pub restart: Option<Restart>,
 }

@@ -14,13 +14,15 @@ use super::whole::whole;
 
 /// The record of the last rolling restart.
 pub const RESTART_PATH: &str = "/api/v1/cluster/operation";
+/// That of the last major upgrade.
+pub const UPGRADE_PATH: &str = "/api/v1/upgrade";
 
 pub const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 /// Holds the new transactions of the primary for a second.
 pub const DRAIN_PATH: &str = "/api/v1/drain";
 
 /// The name of each change, which is that of its variant, and its path.
-pub const ROUTES: [(&str, &str); 20] = [
+pub const ROUTES: [(&str, &str); 24] = [
     ("switchover", "/api/v1/cluster/switchover"),
     ("failover", "/api/v1/cluster/failover"),
     ("pause", "/api/v1/cluster/pause"),
@@ -38,6 +40,10 @@ pub const ROUTES: [(&str, &str); 20] = [
     ("drill_site", "/api/v1/site/drill"),
     ("restart_all", "/api/v1/cluster/restart"),
     ("cancel_restart", "/api/v1/cluster/restart/cancel"),
+    ("upgrade", "/api/v1/cluster/upgrade"),
+    ("confirm_upgrade", "/api/v1/cluster/upgrade/confirm"),
+    ("abort_upgrade", "/api/v1/cluster/upgrade/abort"),
+    ("finish_upgrade", "/api/v1/cluster/upgrade/finish"),
     ("cancel_copy", "/api/v1/copy/cancel"),
     ("reload", "/api/v1/config/reload"),
     ("copy_config", "/api/v1/config/copy"),
@@ -124,6 +130,24 @@ pub enum Change {
         force: bool,
     },
     CancelRestart {},
+    /// Begins a major upgrade with the checks of the nodes.
+    Upgrade {
+        /// Identifies it. The same request begins it only once.
+        id: Whole,
+        to: Whole,
+        bin_directory: Option<String>,
+        /// It goes on after the checks.
+        #[serde(default)]
+        confirm: bool,
+    },
+    ConfirmUpgrade {
+        id: Whole,
+    },
+    /// With an id, it is refused if that would lose commits.
+    AbortUpgrade {
+        id: Option<Whole>,
+    },
+    FinishUpgrade {},
     /// Ends the copy that a user has requested for this node.
     CancelCopy {},
     Reload {},
@@ -170,7 +194,8 @@ impl Change {
         match self {
             Switchover { .. } | Failover { .. } | RemoveNode { .. } | Recover { .. } => true,
             PromoteSite { .. } | DemoteSite { .. } | DetachSite {} | DrillSite { .. } => true,
-            RestartAll { .. } => true,
+            RestartAll { .. } | Upgrade { .. } | ConfirmUpgrade { .. } => true,
+            AbortUpgrade { .. } | FinishUpgrade {} => true,
             Pause { .. } | Resume {} | Cancel {} | CancelCopy {} | Reload {} => false,
             Acknowledge {} | CancelRestart {} => false,
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } | CopyConfig { .. } => false,
@@ -196,6 +221,15 @@ impl Change {
         let message = format!("this would destroy {}", destroys.join(", and "));
         Err(ApiError::new(409, "needs_force", message)
             .hint(&format!("To allow that, add --force, or force=true in the API.{more}")))
+    }
+
+    /// Whether it begins or ends a major upgrade.
+    pub fn is_of_upgrade(&self) -> bool {
+        use Change::*;
+        matches!(
+            self,
+            Upgrade { .. } | ConfirmUpgrade { .. } | AbortUpgrade { .. } | FinishUpgrade {}
+        )
     }
 
     /// Whether automatic failover might be on again before a restart has ended.
@@ -265,6 +299,8 @@ mod tests {
                 "recover" => r#"{"give_up": [1], "founder": 2, "primary": 3, "last_timeline": 1}"#,
                 "remove_node" => r#"{"node": 2}"#,
                 "restart_all" => r#"{"id": 1, "tasks": [{"node": 2, "kind": "in_place"}]}"#,
+                "upgrade" => r#"{"id": 1, "to": 18}"#,
+                "confirm_upgrade" => r#"{"id": 1}"#,
                 "copy_config" => r#"{"from": "db1"}"#,
                 "set_roles" => r#"{"node": 2, "zone": "a", "apply_delay_ms": 1.0}"#,
                 _ => " ",

@@ -1,6 +1,7 @@
 //! The state of the cluster. Names such as `scope` are those of Patroni's API (docs/ramd-api.md).
 
 use pgraft::cluster::{CommitWait, SiteRole};
+use pgraft::repair::upgrade::Phase;
 use serde::{Deserialize, Serialize};
 
 use super::by_name;
@@ -70,6 +71,8 @@ pub struct Cluster {
     pub scheduled: Vec<Scheduled>,
     /// `None`: no rolling restart is running.
     pub restart: Option<Restarting>,
+    /// `None`: no major upgrade needs attention.
+    pub major_upgrade: Option<MajorUpgrade>,
     /// The programs that watch any node, and pause their clients before a switchover.
     pub followers: Vec<Follower>,
     /// The version of pgraft that all members support, and that the log records.
@@ -116,6 +119,20 @@ impl Cluster {
     pub fn member(&self, id: u32) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
+}
+
+/// How far a major upgrade is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MajorUpgrade {
+    pub from: u32,
+    pub to: u32,
+    pub phase: Phase,
+    /// The node whose server keeps the old version as the way back.
+    pub kept: Option<u32>,
+    /// All nodes whose servers have yet to follow.
+    pub late: Vec<u32>,
+    pub needs_backup: bool,
 }
 
 /// How far a rolling restart is.

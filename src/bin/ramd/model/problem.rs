@@ -134,6 +134,10 @@ problems! {
          over";
     FailingFollower(name, address) Fault
         "follower {name} cannot redirect its clients; see its log at {address}";
+    Upgrading(from, to) Fault "the servers are stopped for the upgrade from PostgreSQL {from} to {to}"
+        run "pgraftctl upgrade status";
+    NoBackup() Fault "no backup has been made since the major version has changed"
+        run "pgraftctl acknowledge  # if you have made one on a standby; otherwise make one";
     FewVoters(count) Risk "surviving the loss of a machine needs 3 voters, not {count}"
         say "Add a server or a witness.";
     Waiver(whom) Risk "synchronous_commit lets a failover lose the commits of {whom}"
@@ -141,6 +145,9 @@ problems! {
 
     // A member.
     Down(state, command) Fault "{state}" run "{command}";
+    KeepsOldVersion(name, from) Fault "{name} is stopped, and keeps PostgreSQL {from} as the way back"
+        run "pgraftctl upgrade finish";
+    HasOldVersion(name, from) Fault "{name} still has PostgreSQL {from}" run "pgraftctl upgrade status";
     BeingRepaired(state) Fault "{state}" run "pgraftctl status --watch";
     FormerPrimary(name, why, command) Fault
         "{name} is a former primary and not a standby yet{why}" run "{command}";

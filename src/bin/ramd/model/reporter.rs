@@ -151,7 +151,7 @@ pub struct Postgres {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Activity {
-    /// `watch`, `wait`, `start`, `stop`, `restart`, `rewind`, `clone`, `join`.
+    /// `watch`, `wait`, `start`, `stop`, `restart`, `rewind`, `clone`, `join`, `upgrade`.
     pub name: String,
     pub reason: String,
     pub since_unix_ms: u64,

@@ -28,6 +28,8 @@ pub struct Watch {
     pub epoch: u64,
     /// In the state `Leaving`, the number that a follower returns when it has paused its clients.
     pub announcement: u32,
+    /// The servers are stopped for a major upgrade, so clients should go on waiting.
+    pub is_upgrading: bool,
     /// The node that answers.
     pub node_id: u32,
     /// The parameter `since` of the next request.

@@ -124,6 +124,12 @@ impl Page {
         mode == FenceMode::Open && (from_ns..until_ns).contains(&now_ns)
     }
 
+    /// The same, but also true for a primary that needs no fence, because it is the only voter.
+    pub fn accepts_writes(&self, now_ns: u64) -> bool {
+        let is_primary = self.primary_id == self.node_id && self.pg_role == Some(PgRole::Primary);
+        self.may_commit(now_ns) || self.fence.mode == FenceMode::Off && is_primary
+    }
+
     /// The end of this node's lease as Raft leader, `CLOCK_BOOTTIME`; 0 if it has none.
     pub fn lease_until_ns(&self) -> u64 {
         self.view.leader_until_ns()

@@ -10,7 +10,12 @@ use std::path::{Path, PathBuf};
 use pgraft::sys::{self, own_pid};
 
 use crate::base::daemon::Daemon;
+use crate::base::error::Result;
+use crate::base::program::Program;
 use crate::base::settings::Settings;
+
+/// The socket directories of the servers that a major upgrade starts for itself begin with this.
+pub const PRIVATE_SOCKETS: &str = "/tmp/pgraft-upgrade-";
 
 #[derive(Clone, Debug)]
 pub struct Server {
@@ -78,6 +83,11 @@ impl Server {
         Server { data: data.to_owned(), bin: None }
     }
 
+    /// The same with these programs.
+    pub fn with_programs(data: &Path, bin: &Path) -> Server {
+        Server { data: data.to_owned(), bin: Some(bin.to_owned()) }
+    }
+
     pub fn data(&self) -> &Path {
         &self.data
     }
@@ -91,8 +101,17 @@ impl Server {
         self.bin.as_ref().map_or_else(|| name.into(), |bin| bin.join(name))
     }
 
-    /// `None`: no postmaster is running.
+    /// `None`: no postmaster is running, or only one of an upgrade.
     pub fn postmaster(&self) -> Option<Postmaster> {
+        self.any_postmaster().filter(|it| !it.socket.starts_with(PRIVATE_SOCKETS))
+    }
+
+    /// The postmaster that an upgrade has started for itself.
+    pub fn private_postmaster(&self) -> Option<Postmaster> {
+        self.any_postmaster().filter(|it| it.socket.starts_with(PRIVATE_SOCKETS))
+    }
+
+    fn any_postmaster(&self) -> Option<Postmaster> {
         let text = fs::read_to_string(self.data.join("postmaster.pid")).ok()?;
         parse_pid_file(&text).filter(|postmaster| self.owns(postmaster.pid))
     }
@@ -127,6 +146,15 @@ impl Server {
     pub fn data_version(&self) -> Option<String> {
         Some(fs::read_to_string(self.data.join("PG_VERSION")).ok()?.trim().to_owned())
     }
+}
+
+/// The major version of a program `postgres`, and its whole version.
+pub fn major_of(program: &Path) -> Result<(String, String)> {
+    let output = Program::new(program).arg("--version").output()?;
+    // "postgres (PostgreSQL) 18.1"
+    let version = output.split_whitespace().nth(2).unwrap_or_default();
+    let major = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+    Ok((major.to_owned(), version.to_owned()))
 }
 
 /// Whether the working directory of the process is `folder`. A zombie has none. Paths are not

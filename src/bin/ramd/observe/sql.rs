@@ -98,6 +98,12 @@ impl Target {
         Some(Target { hosts, port, parameters, is_plain: false })
     }
 
+    /// A server on this machine, for a role that needs none of ramd's parameters.
+    pub fn private(host: &std::path::Path, port: u16, user: &str) -> Target {
+        let parameters = Conninfo::default().with("user", user).with("dbname", "template1");
+        Target { hosts: vec![host.display().to_string()], port, parameters, is_plain: false }
+    }
+
     pub fn with_database(self, name: &str) -> Target {
         Target { parameters: self.parameters.with("dbname", name), ..self }
     }

@@ -66,6 +66,10 @@ impl Cluster {
             has_quorum: page.is_some_and(|page| page.has_quorum),
             scheduled,
             restart: None,
+            major_upgrade: status
+                .upgrade
+                .as_deref()
+                .and_then(crate::model::cluster::MajorUpgrade::of),
             reported_by: Reporter::new(status),
             site: SiteState::of(status),
             ..Cluster::default()

@@ -99,7 +99,7 @@ impl Member {
         self.is_restarting = doing == "restart";
         let is_starting = ["start", "restart"].contains(&doing.as_str());
         let starts = match postgres.state {
-            ServerState::Stopped => is_starting || own.starts_server,
+            ServerState::Stopped => is_starting || own.starts_server && doing != "upgrade",
             ServerState::Unknown if postgres.failure == Some(LoginFailure::NotTried) => {
                 own.outdated.is_none()
             }

@@ -23,5 +23,6 @@ pub mod site;
 pub mod status;
 pub mod successor;
 pub mod timeline;
+pub mod upgrade;
 pub mod verdict;
 mod watch;

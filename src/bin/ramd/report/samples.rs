@@ -84,6 +84,7 @@ fn status(node_id: u32, info: ServerInfo, page: Page) -> Status {
         ..Snapshot::default()
     };
     Status {
+        upgrade: None,
         snapshot: Arc::new(snapshot),
         page: Ok(page),
         stand_in: None,

@@ -31,6 +31,8 @@ pub struct Status {
     /// The results of the regular checks.
     pub checks: Checks,
     pub site_link: SiteLink,
+    /// The record of the last major upgrade.
+    pub upgrade: Option<Arc<pgraft::repair::upgrade::Upgrade>>,
     /// `CLOCK_BOOTTIME`
     pub now_ns: u64,
     pub unix_ms: u64,

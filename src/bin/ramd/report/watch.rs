@@ -119,6 +119,7 @@ fn seen_on(page: &Page, info: Option<&ServerInfo>, now_ns: u64) -> Watch {
     };
     let addresses = page.members.iter().map(|member| member.pg_address.clone());
     Watch {
+        is_upgrading: false,
         state,
         servers: addresses.filter(|address| !address.is_empty()).collect(),
         primary: primary.and_then(server),

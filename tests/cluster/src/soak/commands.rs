@@ -87,6 +87,11 @@ pub static COMMANDS: &[Command] = &[
     line("restart --pending", Any, ""),
     line("restart --watch", Any, ""),
     line("restart --cancel", Any, ""),
+    // All servers of a story have one version, so these are refused.
+    line("upgrade --to 17", Any, ""),
+    line("upgrade status", Reads, ""),
+    line("upgrade abort", Any, ""),
+    line("upgrade finish", Any, ""),
     line("reload NODE", Any, ""),
     line("reload --all", Any, ""),
     line("reinit NODE", Copies, ""),

@@ -35,6 +35,9 @@ fn main() -> ExitCode {
         while let Some(&bug) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
             bugs::choose(Some(bug));
             let (subject, seeds) = match bug >= Bug::FIRST_OF_REPAIRS {
+                true if bug >= Bug::FIRST_OF_UPGRADES => {
+                    (Subject::Upgrades, seeds * REPAIRS_PER_SEED)
+                }
                 true => (Subject::Repairs, seeds * REPAIRS_PER_SEED),
                 false if bug >= Bug::FIRST_OF_RECOVERY => (Subject::Recovery, seeds),
                 false => (Subject::Cluster(NODES), seeds),

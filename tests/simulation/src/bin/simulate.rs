@@ -5,6 +5,7 @@
 //! - `NODES=n`: number of initial members of each cluster (5);
 //! - `SUBJECT=repairs`: the repairs of ramd and two sites, in place of one cluster;
 //! - `SUBJECT=recovery`: the loss of a majority, and its recovery;
+//! - `SUBJECT=upgrades`: major upgrades;
 //! - `THREADS=t`: number of threads (one per core);
 //! - `SEED=s TRACE=1`: plays one seed and prints a line for each event.
 
@@ -36,6 +37,7 @@ impl Order {
         match self.subject {
             Subject::Cluster(nodes) => format!("NODES={nodes}"),
             Subject::Repairs => "SUBJECT=repairs".to_owned(),
+            Subject::Upgrades => "SUBJECT=upgrades".to_owned(),
             Subject::Recovery => "SUBJECT=recovery".to_owned(),
         }
     }
@@ -68,7 +70,8 @@ fn order() -> Order {
             None | Some("cluster") => Subject::Cluster(number("NODES").unwrap_or(5) as u32),
             Some("repairs") => Subject::Repairs,
             Some("recovery") => Subject::Recovery,
-            Some(other) => panic!("SUBJECT must be cluster, repairs or recovery, not \"{other}\""),
+            Some("upgrades") => Subject::Upgrades,
+            Some(other) => panic!("there is no SUBJECT \"{other}\""),
         },
         threads: number("THREADS").map_or(cores, |threads| threads as usize),
     }
@@ -107,9 +110,10 @@ fn is_idle(order: &Order, stats: &Stats) -> bool {
         Subject::Cluster(_) => {
             stats.commits < stats.seeds * COMMITS_MIN || stats.hopeless * 20 > stats.seeds
         }
+        Subject::Upgrades => stats.openings * 3 < stats.seeds,
         Subject::Repairs => stats.rewinds.min(stats.copies) * 2 < stats.seeds,
     };
-    let fails_over = !matches!(order.subject, Subject::Cluster(..3));
+    let fails_over = !matches!(order.subject, Subject::Cluster(..3) | Subject::Upgrades);
     stats.seeds >= SEEDS_JUDGED_MIN
         && (few || (fails_over && stats.promotions < stats.seeds * PROMOTIONS_MIN))
 }

@@ -4,6 +4,8 @@
 mod pass;
 mod questions;
 
+pub use questions::PROGRESS_FILE;
+
 use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -17,6 +17,7 @@ use super::commands::{Actions, Request, Work};
 use super::replaced::forget_interrupted;
 use super::settings;
 use super::site::restart_check::Heartbeat;
+use super::upgrade::Upgrader;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::threads;
@@ -45,6 +46,7 @@ struct Reconciler {
     search: PrimarySearch,
     trends: Trends,
     memory: Memory,
+    upgrader: Upgrader,
 }
 
 impl Reconciler {
@@ -57,6 +59,7 @@ impl Reconciler {
             search: PrimarySearch::default(),
             trends: Trends::default(),
             memory: Memory::new(daemon.settings.retry_interval, daemon.settings.retry_interval_max),
+            upgrader: Upgrader::default(),
         }
     }
 
@@ -74,13 +77,18 @@ impl Reconciler {
         }
         let (mut observed, mut heartbeat) = (Instant::now(), Heartbeat::default());
         while !self.daemon.is_exiting() {
-            let pause = self.monitor.latest().interval().saturating_sub(observed.elapsed());
+            self.upgrade();
+            let due = self.monitor.latest().interval().saturating_sub(observed.elapsed());
+            let pause = due.min(self.upgrader.interval());
             match requests.recv_timeout(pause) {
                 // The requester may have given up.
                 Ok(Request { work, reply }) => drop(reply.send(self.serve(work))),
+                Err(RecvTimeoutError::Timeout) if pause < due => {}
                 Err(RecvTimeoutError::Timeout) => {
                     heartbeat.beat(&self.daemon);
-                    self.reconcile();
+                    if !self.upgrader.holds {
+                        self.reconcile();
+                    }
                     observed = Instant::now();
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -88,8 +96,20 @@ impl Reconciler {
         }
     }
 
+    fn upgrade(&mut self) {
+        let (daemon, monitor) = (self.daemon.clone(), self.monitor.clone());
+        let mut upgrader = std::mem::take(&mut self.upgrader);
+        let mut obey = |command| self.turn(&Event::Command(command, "the upgrade".to_owned()));
+        upgrader.turn(&daemon, &monitor, &mut obey);
+        self.upgrader = upgrader;
+    }
+
     fn serve(&mut self, work: Work) -> Result<String> {
         match work {
+            _ if self.upgrader.holds => {
+                let hint = "See `pgraftctl upgrade status`.";
+                Err(Error::Refused(("the server takes part in an upgrade", hint).into()))
+            }
             Work::Command(command, requester) => self.turn(&Event::Command(command, requester)),
             Work::Edit(ticket, edit) if self.actions.ticket(&self.daemon) == Some(ticket) => {
                 edit().map(|()| String::new())
@@ -118,7 +138,7 @@ impl Reconciler {
     }
 
     fn turn(&mut self, event: &Event) -> Result<String> {
-        let Reconciler { daemon, monitor, server, actions, search, trends, memory } = self;
+        let Reconciler { daemon, monitor, server, actions, search, trends, memory, .. } = self;
         let mut executor = Executor::new(daemon, monitor, server, actions, search, trends);
         let decide = |facts: &Facts| turn::next(memory, event, facts);
         let turned = repair::run(Facts::default(), decide, |step, facts| executor.run(step, facts));

@@ -141,11 +141,16 @@ impl Follower {
 
     /// Returns false while transactions run that a pause waits for.
     fn round(&mut self, watch: &Watch) -> Result<bool, Failure> {
+        // In an upgrade, all ramds restart at the same time.
+        let is_expected = self.outage.is_some_and(|(_, is_announced)| is_announced);
         let outcome = match watch.state {
             State::Ready => self.point(watch),
-            State::Leaving | State::None if self.pointed.is_some() => {
+            state if self.pointed.is_some() && (state != State::Unknown || is_expected) => {
                 let (since, is_announced) = self.outage.get_or_insert((Instant::now(), false));
                 *is_announced |= watch.state == State::Leaving;
+                if watch.is_upgrading {
+                    *since = Instant::now();
+                }
                 if since.elapsed() < PAUSE_MAX {
                     return self.pause();
                 }

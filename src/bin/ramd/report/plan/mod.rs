@@ -6,6 +6,7 @@ mod primary;
 mod removal;
 pub mod review;
 mod rolling;
+pub mod upgrade;
 
 pub use primary::runs_as_standby;
 
@@ -17,6 +18,7 @@ use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::rolling::Restart;
 use pgraft::repair::site::SiteChange;
+use pgraft::repair::upgrade::{Event, Upgrade};
 use pgraft::shmem::MemberView;
 
 use self::primary::{failover, is_lost, switchover};
@@ -57,6 +59,10 @@ pub enum Executor {
     /// Its record.
     RestartAll(Restart),
     CancelRestart,
+    /// Its record.
+    BeginUpgrade(Box<Upgrade>),
+    /// An event for the upgrade with this id.
+    Upgrade(u64, Event),
     Cancel,
     CancelCopy,
 }
@@ -179,6 +185,7 @@ impl Plan {
 
 impl Change {
     pub fn plan(&self, status: &Status) -> Result<Plan, ApiError> {
+        upgrade::check_other(self, status.upgrade.as_deref())?;
         let plan = self.plan_unchecked(status)?;
         // Another node may be able to execute it. During an election, the statement waits instead.
         let is_cut_off = |page: &Page| !page.has_quorum && page.reachable <= page.voters / 2;
@@ -291,6 +298,10 @@ impl Change {
             Change::CancelRestart {} => {
                 Ok(Plan::new("cancel the rolling restart", Executor::CancelRestart))
             }
+            Change::Upgrade { .. }
+            | Change::ConfirmUpgrade { .. }
+            | Change::AbortUpgrade { .. }
+            | Change::FinishUpgrade {} => unreachable!("{self:?} needs the state of the cluster"),
             Change::Server { command, node } => server(status, *command, node),
             Change::CopyConfig { from: NodeName(from) } => {
                 let source = find_member(usable_page(status)?, from)?;
@@ -315,7 +326,11 @@ fn acknowledge(status: &Status) -> Result<Plan, ApiError> {
     page.filter(|page| page.has_quorum).ok_or_else(no_quorum)?;
     let open = Vec::from_iter(status.snapshot.moves.iter().filter(|it| it.needs_attention()));
     let Some(last) = open.last() else {
-        return Err(ApiError::new(409, "refused", "there is no loss to acknowledge"));
+        let upgrade = status.upgrade.as_ref().filter(|it| it.needs_backup);
+        let executor = upgrade.map(|it| Executor::Upgrade(it.id, Event::BackedUp));
+        let plan = executor.map(|it| Plan::new("stop asking for a new backup", it));
+        return plan
+            .ok_or_else(|| ApiError::new(409, "refused", "there is no loss to acknowledge"));
     };
     let losses = open.iter().map(|it| format!("{} ({})", iso8601(it.unix_ms), it.losses()));
     let text = format!("acknowledge the loss at {}", Vec::from_iter(losses).join(", and at "));

@@ -21,7 +21,7 @@ pub struct Views<'a> {
 }
 
 /// A rule comes before those whose problems it may cause.
-const RULES: [fn(&Views) -> Vec<Finding>; 11] = [
+const RULES: [fn(&Views) -> Vec<Finding>; 12] = [
     consensus,
     disks,
     sites,
@@ -31,12 +31,17 @@ const RULES: [fn(&Views) -> Vec<Finding>; 11] = [
     logins,
     successors,
     followers,
+    backup,
     reports,
     answering_node,
 ];
 
 pub fn of(views: &Views) -> Vec<Finding> {
-    RULES.iter().flat_map(|rule| rule(views)).collect()
+    // The upgrade explains everything else.
+    match views.cluster.major_upgrade.as_ref().filter(|it| it.phase.is_outage()) {
+        Some(upgrade) => vec![found::Upgrading(upgrade.from, upgrade.to)],
+        None => RULES.iter().flat_map(|rule| rule(views)).collect(),
+    }
 }
 
 impl Views<'_> {
@@ -133,6 +138,10 @@ fn commits(&Views { cluster, .. }: &Views) -> Vec<Finding> {
     }
 }
 
+fn backup(&Views { cluster, .. }: &Views) -> Vec<Finding> {
+    cluster.major_upgrade.iter().filter(|it| it.needs_backup).map(|_| found::NoBackup()).collect()
+}
+
 fn own_checks(views: &Views) -> Vec<Finding> {
     let members = views.cluster.members.iter().filter(|it| it.is_up());
     let all = members.flat_map(|it| it.checks.findings.iter().cloned());
@@ -159,24 +168,35 @@ fn members(views @ &Views { cluster, .. }: &Views) -> Vec<Finding> {
 fn state(views: &Views, member @ Member { name, reason, .. }: &Member) -> Option<Finding> {
     let command = advice::command_in(views.cluster, member);
     let why = views.why_not_repaired(member);
-    Some(if member.repair.is_some() {
-        // A request for a decision is answered once the repair has begun.
-        let trouble = views.reporter(member).and_then(|it| it.activity.trouble);
-        match why.is_empty() || trouble == Some(Trouble::LaterCommits) {
-            true => found::BeingRepaired(member.describe_state()),
-            false => found::BeingRepaired(member.describe_state() + ", after this error" + &why),
-        }
-    } else if member.role == Role::Deposed {
-        found::FormerPrimary(name, why, command)
-    } else if !member.is_up() {
-        found::Down(member.describe_state() + &after_colon(reason), command)
-    } else {
-        let has_primary = views.cluster.primary().is_some_and(Member::is_up);
-        // The rules for the checks say more.
-        let is_explained = member.trouble.is_none() && member.has(Impairment::Unusable);
-        (!reason.is_empty() && has_primary && !is_explained)
-            .then(|| found::Unwell(name, reason, command))?
-    })
+    let late = views.cluster.major_upgrade.as_ref().filter(|it| it.late.contains(&member.id));
+    Some(
+        if let Some(upgrade) = late.filter(|_| member.repair.is_none() && member.api_url.is_some())
+        {
+            match upgrade.kept == Some(member.id) {
+                true => found::KeepsOldVersion(name, upgrade.from),
+                false => found::HasOldVersion(name, upgrade.from),
+            }
+        } else if member.repair.is_some() {
+            // A request for a decision is answered once the repair has begun.
+            let trouble = views.reporter(member).and_then(|it| it.activity.trouble);
+            match why.is_empty() || trouble == Some(Trouble::LaterCommits) {
+                true => found::BeingRepaired(member.describe_state()),
+                false => {
+                    found::BeingRepaired(member.describe_state() + ", after this error" + &why)
+                }
+            }
+        } else if member.role == Role::Deposed {
+            found::FormerPrimary(name, why, command)
+        } else if !member.is_up() {
+            found::Down(member.describe_state() + &after_colon(reason), command)
+        } else {
+            let has_primary = views.cluster.primary().is_some_and(Member::is_up);
+            // The rules for the checks say more.
+            let is_explained = member.trouble.is_none() && member.has(Impairment::Unusable);
+            (!reason.is_empty() && has_primary && !is_explained)
+                .then(|| found::Unwell(name, reason, command))?
+        },
+    )
 }
 
 fn contact(views @ &Views { cluster, .. }: &Views, member: &Member) -> Option<Finding> {

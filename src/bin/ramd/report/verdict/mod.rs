@@ -15,7 +15,7 @@ use super::successor::best;
 use crate::model::checks::LoginFailure;
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::member::{Member, State, Trouble};
-use crate::model::problem::Finding;
+use crate::model::problem::{Finding, found};
 use crate::model::reporter::Pgraft;
 use crate::observe::probe::ALL_ROLES;
 
@@ -23,7 +23,13 @@ impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
     pub fn of(cluster: &Cluster, pgraft: &Pgraft) -> Verdict {
         let Some(primary) = writer(cluster).filter(|_| !cluster.is_standby_site()) else {
-            return no_primary::verdict(cluster, pgraft);
+            return match cluster.major_upgrade.as_ref().filter(|it| it.phase.is_outage()) {
+                Some(it) => {
+                    let Finding { problem, command, .. } = found::Upgrading(it.from, it.to);
+                    Verdict::new(Writes::None, problem, command)
+                }
+                None => no_primary::verdict(cluster, pgraft),
+            };
         };
         let found = [disk, commits, logins].into_iter().find_map(|rule| rule(cluster, primary));
         Verdict { node_id: Some(primary.id), ..found.unwrap_or_else(|| works(cluster, primary)) }

@@ -29,6 +29,7 @@ mod scale;
 mod setup;
 mod store;
 mod tpcb;
+mod upgrade;
 
 use std::fs;
 use std::process::ExitCode;
@@ -42,7 +43,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 20] = [
+const FIGURES: [(&str, Measure); 21] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -63,6 +64,7 @@ const FIGURES: [(&str, Measure); 20] = [
     ("fence", fence::measure),
     ("ramd", ramd::measure),
     ("scale", scale::measure),
+    ("upgrade", upgrade::measure),
 ];
 
 fn main() -> ExitCode {
