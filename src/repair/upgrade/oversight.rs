@@ -57,7 +57,7 @@ impl Oversight {
                 record.awaited().find(is_late).map(Event::Absent)
             }
             Phase::Opening | Phase::Returning => {
-                let writes = view.servers.iter().any(|it| it.writes);
+                let writes = record.phase.is_open() && view.servers.iter().any(|it| it.writes);
                 let is_lost = view.primary.is_none_or(|it| is_silent(&it));
                 (writes || is_lost || now_ms >= began_ms + START_MS).then_some(Event::Resume)
             }

@@ -198,7 +198,10 @@ impl Turn<'_> {
         let Some(checkpoint) = stopped else {
             return refuse("the server was not shut down in order", "Repeat the command.");
         };
-        self.report(Event::Stopped(checkpoint))?;
+        // The next turn sees whether the upgrade was given up meanwhile.
+        if self.record.checkpoint.is_none() {
+            return self.report(Event::Stopped(checkpoint));
+        }
         self.note(Stage::Converting)?;
         let converted = self.facts.conversions.to(Step::Convert)??;
         self.report(Event::Converted(converted))?;
@@ -313,6 +316,10 @@ impl Turn<'_> {
     /// Leads the server to the old version.
     fn retreat(&mut self) -> Next<()> {
         match self.own.stage {
+            // Only the primary knows that it is not about to stop.
+            Stage::None if self.own.writes && self.record.phase == Phase::Returning => {
+                self.report(Event::Resume)
+            }
             Stage::None => Ok(()),
             Stage::Switched | Stage::Upgraded | Stage::Cleaned => {
                 // The new server has changed the tables that the old directory shares with it.

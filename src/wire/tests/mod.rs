@@ -67,9 +67,9 @@ fn values_survive_encoding_and_parts_of_them_are_refused() {
     check_kind::<Packet, _>(12, first);
     // The kind of a Raft message follows its term.
     check_kind::<Message, _>(11, |bytes| bytes[8]);
-    check_kind::<Command, _>(22, first);
+    check_kind::<Command, _>(23, first);
     // Four kinds for the worker. Most of those for the node have a third byte.
-    check_kind::<Request, _>(32, |bytes| {
+    check_kind::<Request, _>(33, |bytes| {
         bytes[..if bytes[0] == 5 { bytes.len().min(3) } else { 1 }].to_vec()
     });
     check_kind::<LeaderRequest, _>(2, first);

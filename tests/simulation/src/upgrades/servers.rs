@@ -54,7 +54,10 @@ impl World {
     /// Whether clients can write, or only the lost machine could let them.
     pub(super) fn serves(&mut self) -> bool {
         let primary = self.primary();
-        let is_alone = self.machines[primary].is_off && self.confirmers.is_empty();
+        // A standby that needs a copy cannot tell which commits it has confirmed.
+        let needs_copy = |at: &usize| self.machines[*at].data.version.is_none();
+        let is_alone = self.machines[primary].is_off
+            && (self.confirmers.is_empty() || self.confirmers.iter().any(needs_copy));
         !self.log.paused && (self.writes(primary) || is_alone)
     }
 

@@ -202,13 +202,12 @@ impl World {
             self.writes(self.primary()).then(|| self.machines[self.primary()].data.clone());
         let machine = &mut self.machines[at];
         match step {
-            Step::Report(event) if !self.report(&event) => return Err(failure(Cause::Busy)),
-            Step::Report(_) | Step::Lead => {}
+            Step::Report(event) => self.report(&event).then_some(()).ok_or(failure(Cause::Busy))?,
+            Step::Lead => {}
             Step::Begin => self.machines[at].journal = Some((Stage::Begun, record.clone())),
             Step::Note(stage) => machine.journal = Some((stage, record.clone())),
             Step::Stop => self.stop(at),
-            Step::Start if !self.start(at) => return Err(failure(Cause::FailedStart)),
-            Step::Start => {}
+            Step::Start => self.start(at).then_some(()).ok_or(failure(Cause::FailedStart))?,
             Step::Assemble if !provides => return Err(failure(Cause::Busy)),
             Step::Assemble => {
                 let machine = &mut self.machines[at];
