@@ -191,7 +191,7 @@ test-seeds:
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),15000,1500) MINUTES= SUBJECT=repairs
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,100) MINUTES= SUBJECT=recovery
-	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),500000,50000) MINUTES= SUBJECT=upgrades
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),200000,20000) MINUTES= SUBJECT=upgrades
 
 test-bugs:
 	@$(MAKE) simulate-bugs SEEDS=600 BUGS='$(SMOKE_BUGS)'

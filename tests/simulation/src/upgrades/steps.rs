@@ -134,7 +134,9 @@ impl World {
                 machine.staged = Some(Directory::default())
             }
             Step::Convert => {
-                (machine.data.is_disabled, machine.data.lsn) = (true, machine.data.lsn + 1)
+                machine.staged = Some(Directory { version: Some(NEW), ..Directory::default() });
+                machine.data.is_disabled = self.random.coin();
+                machine.data.lsn += 1;
             }
             Step::Undo => machine.staged = None,
             _ => {}
@@ -177,8 +179,8 @@ impl World {
                 let (rows, lsn) = (data.rows, data.lsn + 100);
                 machine.staged =
                     Some(Directory { version: Some(NEW), rows, lsn, ..Directory::default() });
-                machine.has_bundle = true;
-                self.begin_step(at, &step);
+                (machine.has_bundle, machine.data.is_disabled) = (true, true);
+                machine.data.lsn += 1;
                 let converted = Converted {
                     system_identifier: NEW.into(),
                     timeline: 3,
@@ -214,7 +216,7 @@ impl World {
                 // In this world, the size of the bundle is the number of the primary's rows.
                 let Converted { first_lsn: lsn, bundle_bytes: rows, .. } =
                     record.converted.expect("catalogs");
-                assert_eq!(machine.data.rows, rows, "a standby links the tables of the primary");
+                assert!(machine.data.rows == rows, "a standby links the tables of the primary");
                 machine.staged =
                     Some(Directory { version: Some(NEW), rows, lsn, ..Directory::default() });
                 machine.has_bundle = true;
