@@ -310,9 +310,11 @@ fn tablespaces_a_disk_for_wal_and_slots_are_kept_and_a_new_backup_restores() {
             primary,
             &format!(
                 "{pgbackrest} restore --pg1-path=$PWD/restored --tablespace-map-all=$PWD/space; \
-             echo 'port = 1\nlisten_addresses = \"\"\nshared_preload_libraries = \"\"\narchive_mode = off' \
+             echo 'port = 1\nlisten_addresses = \"\"\n\
+             shared_preload_libraries = \"\"\narchive_mode = off' \
              | tr '\"' \"'\" >>restored/postgresql.auto.conf; \
-             trap '{0}/pg_ctl -s -D restored stop' EXIT; {0}/pg_ctl -s -D restored -l restored.log start; \
+             trap '{0}/pg_ctl -s -D restored stop' EXIT; \
+             {0}/pg_ctl -s -D restored -l restored.log start; \
              {0}/psql -XAt -h {socket} -p 1 -U postgres -c \"{ROWS}\"",
                 new.bin.display()
             ),

@@ -73,7 +73,8 @@ impl ApiClient {
     }
 
     /// The client of a ramd for the others. It shows them its own certificate. It accepts the
-    /// authorities of client certificates, and the certificates in its own file, which may be shared.
+    /// authorities of client certificates, and the certificates in its own file, which
+    /// may be shared.
     pub fn of_node(settings: &Settings, timeout: Duration) -> Result<ApiClient, String> {
         let files = settings.http_tls().map(|own| TlsFiles {
             ca: Some(own.ca.unwrap_or_else(|| own.cert.clone())),

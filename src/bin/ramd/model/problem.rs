@@ -134,7 +134,8 @@ problems! {
          over";
     FailingFollower(name, address) Fault
         "follower {name} cannot redirect its clients; see its log at {address}";
-    Upgrading(from, to) Fault "the servers are stopped for the upgrade from PostgreSQL {from} to {to}"
+    Upgrading(from, to) Fault
+        "the servers are stopped for the upgrade from PostgreSQL {from} to {to}"
         run "pgraftctl upgrade status";
     NoBackup() Fault "no backup has been made since the major version has changed"
         run "pgraftctl acknowledge  # if you have made one on a standby; otherwise make one";
@@ -145,9 +146,11 @@ problems! {
 
     // A member.
     Down(state, command) Fault "{state}" run "{command}";
-    KeepsOldVersion(name, from) Fault "{name} is stopped, and keeps PostgreSQL {from} as the way back"
+    KeepsOldVersion(name, from) Fault
+        "{name} is stopped, and keeps PostgreSQL {from} as the way back"
         run "pgraftctl upgrade finish";
-    HasOldVersion(name, from) Fault "{name} still has PostgreSQL {from}" run "pgraftctl upgrade status";
+    HasOldVersion(name, from) Fault "{name} still has PostgreSQL {from}"
+        run "pgraftctl upgrade status";
     BeingRepaired(state) Fault "{state}" run "pgraftctl status --watch";
     FormerPrimary(name, why, command) Fault
         "{name} is a former primary and not a standby yet{why}" run "{command}";

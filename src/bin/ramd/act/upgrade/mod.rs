@@ -166,7 +166,7 @@ impl Steps<'_, '_> {
                 return facts.conversions.add(converted);
             }
             Step::Maintain => {
-                let notes = upkeep::run(daemon, &self.server);
+                let notes = upkeep::run(daemon, &self.server, self.record.phase.is_open());
                 self.note_in_history(name, &notes, began);
                 return facts.checks.add(notes.map(|notes| (None, notes)));
             }

@@ -71,8 +71,8 @@ impl Superuser {
     }
 }
 
-/// Returns what has failed.
-pub fn run(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
+/// Returns what has failed. Unless the version `is_new`, only the archive needs attention.
+pub fn run(daemon: &Daemon, server: &Server, is_new: bool) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     let mut attempt = |what: &str, outcome: Result<()>| match outcome {
         Err(error) if daemon.is_exiting() || server.postmaster().is_none() => Err(error),
@@ -87,6 +87,9 @@ pub fn run(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
         let program = Program::shell(&pgbackrest.join(" ")).arg("stanza-upgrade");
         attempt("pgbackrest stanza-upgrade", program.run(daemon).map(drop))?;
     }
+    if !is_new {
+        return Ok(failures);
+    }
     let superuser = match Superuser::log_in(daemon) {
         Ok(superuser) => superuser,
         Err(error) => {
@@ -99,12 +102,10 @@ pub fn run(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             attempt(&format!("{sql} in database \"{database}\""), updated)?;
         }
     }
-    // From version 18 on, `pg_upgrade` keeps most statistics. A kept standby has all.
-    if server.data_version().and_then(|it| it.parse().ok()) >= Some(18) {
-        let vacuumdb = Program::client(&server.program("vacuumdb"), None).args(superuser.login());
-        let options = ["--all", "--analyze-in-stages", "--missing-stats-only", "--quiet"];
-        attempt("vacuumdb", vacuumdb.args(options).run(daemon).map(drop))?;
-    }
+    // `pg_upgrade` keeps most statistics.
+    let vacuumdb = Program::client(&server.program("vacuumdb"), None).args(superuser.login());
+    let options = ["--all", "--analyze-in-stages", "--missing-stats-only", "--quiet"];
+    attempt("vacuumdb", vacuumdb.args(options).run(daemon).map(drop))?;
     Ok(failures)
 }
 
@@ -158,7 +159,7 @@ mod tests {
             ("cp %p /archive/%f", None, None),
             ("pgbackrest --stanza=a archive-push %p", Some("pgbackrest --stanza=a"), None),
             (
-                "nice /bin/pgbackrest --archive-async --config /c --stanza a archive-push %p && sync",
+                "nice /bin/pgbackrest --archive-async --config /c --stanza a archive-push %p && :",
                 Some("/bin/pgbackrest --config /c --stanza a"),
                 Some("/c"),
             ),

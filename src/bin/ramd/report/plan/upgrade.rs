@@ -62,8 +62,11 @@ pub fn plan(change: &Change, cluster: &Cluster, last: Option<&Upgrade>) -> Resul
         }
         (Change::AbortUpgrade { id: None }, Phase::Serving) if let Some(name) = kept => {
             let text = format!("return to PostgreSQL {from} on {name}, and copy all other servers");
-            let loss = format!("all commits since the upgrade to PostgreSQL {to}");
-            event(text, Event::GoBack).map(|plan| plan.destroying(vec![loss]))
+            let losses = vec![
+                format!("all commits since the upgrade to PostgreSQL {to}"),
+                "the rows of unlogged tables, and logical slots".to_owned(),
+            ];
+            event(text, Event::GoBack).map(|plan| plan.destroying(losses))
         }
         (Change::AbortUpgrade { .. }, Phase::Opening) => {
             refused("the new version is starting", STATUS)
