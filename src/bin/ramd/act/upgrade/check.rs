@@ -12,9 +12,9 @@ use pgraft::{size, text};
 use ring::rand::{SystemRandom, generate};
 
 use super::journal::{Journal, beside, directory};
-use super::private::{Private, TIMEOUT};
+use super::private::Private;
 use super::upkeep::Superuser;
-use super::{record, refusal, switch};
+use super::{TIMEOUT, record, refusal, switch};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{remove, remove_tree};

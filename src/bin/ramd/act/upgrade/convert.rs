@@ -13,8 +13,8 @@ use pgraft::repair::upgrade::{Converted, Stage};
 use pgraft::{label_file, timeline_history, wal_files};
 
 use super::journal::{Journal, directory};
-use super::private::{self, Private, TIMEOUT};
-use super::{bundle, check, layout, refusal, switch};
+use super::private::{self, Private};
+use super::{CONTROL, OLD_CONTROL, TIMEOUT, bundle, check, layout, refusal, switch};
 use crate::act::{control, slots};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -22,10 +22,6 @@ use crate::base::files::{remove, remove_tree, rename};
 use crate::observe::control_data;
 use crate::observe::server::Server;
 use crate::observe::sql::{literal, query, texts};
-
-pub const CONTROL: &str = "global/pg_control";
-/// `pg_upgrade` renames the control file, so that the old server does not start.
-pub const OLD_CONTROL: &str = "global/pg_control.old";
 
 pub fn run(daemon: &Daemon, journal: &Journal) -> Result<Converted> {
     let Journal { old, new, record, .. } = journal;

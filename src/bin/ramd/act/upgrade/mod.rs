@@ -41,6 +41,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BUNDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A standby that waits for WAL for so long has all that it will get.
 const IDLE_MAX: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+const CONTROL: &str = "global/pg_control";
+/// `pg_upgrade` renames the control file, so that the old server does not start.
+const OLD_CONTROL: &str = "global/pg_control.old";
 
 fn refusal(message: impl Into<String>, hint: &str) -> Error {
     Error::Refused((message, hint).into())

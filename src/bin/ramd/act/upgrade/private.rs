@@ -16,7 +16,7 @@ use pgraft::sys::daemon::kill_with_parent;
 
 use super::journal::{Journal, directory};
 use super::layout::Layout;
-use super::refusal;
+use super::{TIMEOUT, refusal};
 use crate::act::debian;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -28,7 +28,6 @@ use crate::observe::{configuration, server_log};
 
 /// Only the name of the socket has it.
 const PORT: u16 = 50432;
-pub const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// The directory in which `pg_upgrade` leaves its logs after a failure.
 const LOGS: &str = "pg_upgrade_output.d";

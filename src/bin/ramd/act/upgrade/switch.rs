@@ -9,9 +9,9 @@ use nix::unistd::syncfs;
 use pgraft::member_files::STANDBY_MARK;
 use pgraft::repair::upgrade::Stage;
 
-use super::convert::{CONTROL, OLD_CONTROL};
 use super::journal::{Journal, beside, directory};
 use super::layout::{self, edit, translated};
+use super::{CONTROL, OLD_CONTROL};
 use crate::act::archiver::PROGRESS_FILE;
 use crate::act::own_files::copy_own;
 use crate::act::tablespaces::{chosen_by_user, remove_data_directory, set_aside};

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use pgraft::wal_files::timeline_of;
 
-use super::private::TIMEOUT;
-use super::refusal;
+use super::{TIMEOUT, refusal};
 use crate::act::copy::LABEL;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
