@@ -230,6 +230,11 @@ fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby_and_a_rewin
             equal(psql(node, database, "TABLE t")?.trim(), row, database)
         };
         has(cluster.node(2), "copy", "1").and(has(cluster.node(2), "shop", "2"))?;
+        // A rewind must not have to replay that move.
+        for id in [2, 3] {
+            await_rows(cluster, id, 1)?;
+            cluster.node(id).session()?.run("CHECKPOINT")?;
+        }
 
         let mut ramds = cluster.start_healthy("")?;
         // The database in which the second command runs, and whether that makes a copy necessary.
