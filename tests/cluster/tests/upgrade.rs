@@ -260,8 +260,8 @@ fn tablespaces_a_disk_for_wal_and_slots_are_kept_and_a_new_backup_restores() {
         let socket = session.value("SHOW unix_socket_directories")?.unwrap();
         let conf = format!(
             "[global]\nrepo1-path={0}\nlock-path={0}\nstart-fast=y\nlog-level-file=off\n\
-             compress-type=none\nrepo1-bundle=y\n[main]\npg1-path={1}\npg1-port={2}\n\
-             pg1-socket-path={socket}\npg1-user=postgres\n",
+             log-level-console=error\ncompress-type=none\nrepo1-bundle=y\n[main]\npg1-path={1}\n\
+             pg1-port={2}\npg1-socket-path={socket}\npg1-user=postgres\n",
             folder.display(),
             primary.data().display(),
             primary.place.pg_port
