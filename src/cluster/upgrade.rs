@@ -24,7 +24,7 @@ pub struct UpgradeEntry {
 pub struct Opening {
     /// Its node.
     pub node: NodeId,
-    /// Only servers with this identifier can succeed it.
+    /// Only a server with this system identifier can become the next primary.
     pub system_identifier: u64,
     /// The timeline that an upgraded primary has begun, and where. `None`: a standby is promoted.
     pub begun: Option<(u32, Switch)>,

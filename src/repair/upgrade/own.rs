@@ -226,7 +226,7 @@ impl Turn<'_> {
     }
 
     /// The tables of a standby are those of the primary only if it ends at the same checkpoint.
-    /// Their sizes and bytes may differ even then.
+    /// Comparing the files would prove nothing: equal tables may differ in their bytes.
     fn prove(&mut self, last: Checkpoint) -> Next<()> {
         // After a crash, the checkpoint may be in its WAL, but not in its control file.
         if !self.own.is_running && caught(self.checkpoint())? != Ok(Some(last)) {
