@@ -20,11 +20,11 @@ TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src -name '*.rs')
 NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 
-.PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean
+.PHONY: all install uninstall deb rpm repository cluster cluster-status cluster-stop cluster-clean
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
 .PHONY: test-pools test-losses test-times test-turn test-bugs test-extensions packages-to-test
-.PHONY: test-upstream test-upgrade
+.PHONY: test-upstream test-upgrade test-rpm
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
@@ -50,11 +50,30 @@ install:
 	@major=$$(.ci/pg-major '$(PG_CONFIG)'); \
 	$(MAKE) --jobs install-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
 
-# Debian packages for the major version of PG_CONFIG.
+# Debian packages and RPMs for the major version of PG_CONFIG.
 DEB_DIR = $(TARGET)/deb
-deb:
+RPM_DIR = $(TARGET)/rpm
+deb rpm:
 	@major=$$(.ci/pg-major '$(PG_CONFIG)'); \
-	$(MAKE) --jobs deb-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
+	$(MAKE) --jobs $@-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
+
+# All packages for the versions in MAJORS, in a folder for apt and dnf. SIGNING_KEY names a key of
+# gpg. A version is downloaded unless its development files are installed.
+FORMATS = deb rpm
+REPOSITORY = $(TARGET)/repository
+repository:
+	@for major in $(MAJORS); do \
+		if [ -d /usr/include/postgresql/$$major/server ]; then \
+			pg_config=/usr/lib/postgresql/$$major/bin/pg_config; \
+		elif [ -d /usr/pgsql-$$major/include/server ]; then \
+			pg_config=/usr/pgsql-$$major/bin/pg_config; \
+		else pg_config="$$(.ci/fetch-postgres $$major)"; fi; \
+		for format in $(FORMATS); do \
+			$(MAKE) $$format PG_CONFIG="$$pg_config" \
+				DEB_DIR='$(REPOSITORY)/deb' RPM_DIR='$(REPOSITORY)/rpm'; \
+		done; \
+	done
+	@.ci/packages/repository '$(REPOSITORY)'
 
 ifdef PG_MAJOR
 # Cargo gives the libraries for all major versions the same name.
@@ -64,7 +83,7 @@ EMBEDDED := src/bin/ramd/ui.html docs/openapi.yaml conf/postgresql.conf conf/rol
 # ramd does not depend on the PostgreSQL version.
 RAMD := $(TARGET)/$(patsubst dev,debug,$(RAMD_PROFILE))/ramd
 
-.PHONY: build-for install-for deb-for
+.PHONY: build-for install-for deb-for rpm-for
 build-for: $(LIBRARY) $(RAMD)
 	@echo "pgraft for PostgreSQL $(PG_MAJOR) is built: $(LIBRARY), and $(RAMD)"
 
@@ -110,6 +129,9 @@ install-for: $(LIBRARY) $(RAMD)
 
 deb-for: $(LIBRARY) $(RAMD)
 	@.ci/debian/build-deb '$(PG_MAJOR)' '$(LIBRARY)' '$(RAMD)' '$(DEB_DIR)'
+
+rpm-for: $(LIBRARY) $(RAMD)
+	@.ci/rpm/build-rpm '$(PG_MAJOR)' '$(LIBRARY)' '$(RAMD)' '$(RPM_DIR)'
 endif
 
 uninstall:
@@ -143,7 +165,7 @@ test: test-fast test-promises
 
 # Needs root, and installs what the tests need.
 test-all: test-fast test-seeds test-bugs test-cluster test-versions test-packages test-pgrx \
-	test-upgrade test-extensions test-upstream test-migration test-images test-pools
+	test-upgrade test-extensions test-upstream test-migration test-images test-pools test-rpm
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, and all cluster tests on each version of
@@ -290,7 +312,7 @@ test-share-%:
 		NAMES='--exact $(addprefix --skip ,$(call listed,promises) $(call listed,losses))'
 
 # What rarely breaks takes turns in .ci/run. The hash of the commit selects one; so does TURN=on-19.
-TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions
+TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions rpm
 TURN = $(word $(shell echo $$((0x$$(git rev-parse HEAD | cut -c -8) % $(words $(TURNS)) + 1))),$(TURNS))
 test-turn:
 	@echo "It is the turn of make test-$(TURN)."
@@ -315,6 +337,14 @@ packages-to-test:
 	@pg_config="$$(.ci/fetch-postgres 17)"; \
 	$(MAKE) deb PG_CONFIG="$$pg_config" $(QUICKLY) DEB_DIR='$(PACKAGES)/new'; \
 	.ci/debian/build-released $(FROM) "$$pg_config" '$(TARGET)' '$(PACKAGES)/$(FROM)'
+
+# Reads the repository with apt and dnf, and runs a cluster in the layout of PostgreSQL's RPMs, in
+# containers. Needs root.
+test-rpm: export DPKG_DEB_COMPRESSOR_TYPE = none
+test-rpm:
+	@$(MAKE) repository MAJORS='17 18' $(QUICKLY) SIGNING_KEY= \
+		REPOSITORY='$(TARGET)/test-rpm/repository'
+	@tests/packages/rpm '$(TARGET)/test-rpm/repository'
 
 # Installs pgraft as people install extensions with pgrx.
 test-pgrx:
@@ -427,6 +457,8 @@ bench-drivers:
 # The last check uses the profile of test clusters to share the PostgreSQL bindings with them.
 SHELL_SCRIPTS = .ci/run conf/pgraft-generator \
 	$(addprefix tests/packages/,run extensions.sh takeover.sh thorough.sh) $(wildcard tests/upstream/*)
+SHELL_SCRIPTS += .ci/debian/build-deb .ci/rpm/build-rpm .ci/rpm/pgraft-generator \
+	$(wildcard .ci/packages/*) tests/packages/rpm
 lint:
 	cargo fmt --all --check
 	@command -v shellcheck >/dev/null || .ci/need-packages shellcheck
@@ -444,6 +476,8 @@ help:
 	@echo "make install          install pgraft; DESTDIR is supported"
 	@echo "make uninstall        remove the installed files"
 	@echo "make deb              build Debian packages in target/deb"
+	@echo "make rpm              build RPMs in target/rpm"
+	@echo "make repository       build all packages for apt and dnf; MAJORS=18 SIGNING_KEY=NAME"
 	@echo "make cluster          start three servers on 127.0.0.1:5501-5503; SHAPE=witness PORT=6000"
 	@echo "make cluster-status   show their state; fails if a server does not respond"
 	@echo "make cluster-stop     stop them; make cluster starts them again"
@@ -463,6 +497,7 @@ help:
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
 	@echo "make test-packages    install the packages on three Debian servers in containers"
+	@echo "make test-rpm         test the repository with apt and dnf, and a cluster from the RPMs"
 	@echo "make test-upstream    reproduce the faults of PostgreSQL that pgraft works around"
 	@echo "make test-extensions  run TimescaleDB, PostGIS, pgvector, pg_cron and pgaudit beside pgraft"
 	@echo "make test-pgrx        install pgraft by cargo pgrx"

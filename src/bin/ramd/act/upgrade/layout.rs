@@ -69,10 +69,16 @@ pub fn choose(settings: &Settings, server: &Server, record: &Upgrade) -> Result<
     for dir in data.iter().chain(&config) {
         if !entries(dir)?.is_empty() {
             let name = dir.file_name().unwrap_or_default().display();
-            let hint = format!(
-                "If the package has created a database cluster there, remove that, on Debian with \
-                 `sudo pg_dropcluster --stop {to} {name}`."
-            );
+            // Only Debian's packages create a database cluster by themselves.
+            let hint = match config {
+                Some(_) => format!(
+                    "If the package has created a database cluster there, remove that, on Debian \
+                     with `sudo pg_dropcluster --stop {to} {name}`."
+                ),
+                None => "The upgrade runs initdb itself. Stop any server in that directory, and \
+                         move its files away."
+                    .to_owned(),
+            };
             return Err(refusal(format!("directory {dir:?} is not empty"), &hint));
         }
     }

@@ -49,7 +49,8 @@ impl Server {
         found.pop().ok_or_else(|| {
             let place = data.map(|data| format!(" in \"{}\"", data.display())).unwrap_or_default();
             let message = format!("no PostgreSQL server is running{place}");
-            let hint = "Install PostgreSQL, and start it, also if it has no data yet.";
+            let hint = "Install PostgreSQL, and start it, also if it has no data yet. On Red Hat, \
+                        first run `postgresql-VERSION-setup initdb`.";
             match access::is_root() {
                 true => refused(message, hint),
                 false => refused(message, format!("{hint} If another user runs it, use sudo.")),
@@ -255,8 +256,8 @@ pub fn own_data(found: &[String]) -> Failure {
             "this server has data of its own, which joining the cluster would delete:{}",
             list(found)
         ),
-        "If you do not need the data, create an empty database with initdb, on Debian with \
-         pg_dropcluster and pg_createcluster.",
+        "If you do not need the data, create an empty database with initdb: on Debian with \
+         pg_dropcluster and pg_createcluster, on Red Hat with postgresql-VERSION-setup.",
     )
 }
 
