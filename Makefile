@@ -26,6 +26,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: test-pools test-losses test-times test-turn test-bugs test-extensions packages-to-test
 .PHONY: test-upstream test-upgrade test-rpm
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
+.PHONY: test-ansible lint-ansible
 .PHONY: lint clean help
 
 # pgrx declares Rust 1.96, but also builds with 1.95.
@@ -165,7 +166,8 @@ test: test-fast test-promises
 
 # Needs root, and installs what the tests need.
 test-all: test-fast test-seeds test-bugs test-cluster test-versions test-packages test-pgrx \
-	test-upgrade test-extensions test-upstream test-migration test-images test-pools test-rpm
+	test-upgrade test-extensions test-upstream test-migration test-images test-pools test-rpm \
+	test-ansible
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, and all cluster tests on each version of
@@ -312,7 +314,8 @@ test-share-%:
 		NAMES='--exact $(addprefix --skip ,$(call listed,promises) $(call listed,losses))'
 
 # What rarely breaks takes turns in .ci/run. The hash of the commit selects one; so does TURN=on-19.
-TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions rpm
+TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions rpm \
+	ansible
 TURN = $(word $(shell echo $$((0x$$(git rev-parse HEAD | cut -c -8) % $(words $(TURNS)) + 1))),$(TURNS))
 test-turn:
 	@echo "It is the turn of make test-$(TURN)."
@@ -361,6 +364,16 @@ test-migration:
 			REVISION=1 DEB_DIR="$$packages"; \
 	done; \
 	tests/packages/migration "$$packages" $(PROCEDURES)
+
+# Runs the playbooks of ansible/ against containers. Needs root. PROCEDURES=new_cluster selects one.
+test-ansible: export DPKG_DEB_COMPRESSOR_TYPE = none
+test-ansible: PROCEDURES = new_cluster existing_server
+test-ansible:
+	@for major in 17 18; do \
+		$(MAKE) deb PG_CONFIG="$$(.ci/fetch-postgres $$major)" $(QUICKLY) \
+			DEB_DIR='$(PACKAGES)/ansible'; \
+	done; \
+	tests/packages/ansible '$(PACKAGES)/ansible' $(PROCEDURES)
 
 # Builds the container image of conf/docker, and tests a cluster of three containers. Needs root.
 test-images: export DPKG_DEB_COMPRESSOR_TYPE = none
@@ -459,7 +472,8 @@ SHELL_SCRIPTS = .ci/run conf/pgraft-generator \
 	$(addprefix tests/packages/,run extensions.sh takeover.sh thorough.sh) $(wildcard tests/upstream/*)
 SHELL_SCRIPTS += .ci/debian/build-deb .ci/rpm/build-rpm .ci/rpm/pgraft-generator \
 	$(wildcard .ci/packages/*) tests/packages/rpm
-lint:
+SHELL_SCRIPTS += .ci/ansible-programs .ci/lint-ansible tests/packages/ansible
+lint: lint-ansible
 	cargo fmt --all --check
 	@command -v shellcheck >/dev/null || .ci/need-packages shellcheck
 	shellcheck --external-sources $(SHELL_SCRIPTS)
@@ -467,6 +481,9 @@ lint:
 	@.ci/need-build-tools
 	PGRX_PG_CONFIG_PATH="$$(.ci/fetch-postgres 18)" cargo clippy --profile quick --locked \
 		$(PGRX_FLAGS) --no-default-features --features pg18 -- -D warnings
+
+lint-ansible:
+	@.ci/lint-ansible
 
 clean:
 	cargo clean
@@ -502,6 +519,7 @@ help:
 	@echo "make test-extensions  run TimescaleDB, PostGIS, pgvector, pg_cron and pgaudit beside pgraft"
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
 	@echo "make test-migration   migrate clusters from repmgr and Patroni, and upgrade one"
+	@echo "make test-ansible     install and upgrade clusters in containers by the Ansible playbooks"
 	@echo "make test-images      build the container image, and test a cluster of three containers"
 	@echo "make test-pools       run connection pools behind PgBouncer through restarts and switchovers"
 	@echo "make simulate         simulate clusters with faults; MINUTES=30 NODES=5 SUBJECT=repairs"
@@ -517,4 +535,5 @@ help:
 	@echo "make bench-patroni    measure the failovers of pgraft and Patroni in one run"
 	@echo "make bench-drivers    measure how long clients of a silent primary cannot write"
 	@echo "make lint             check the format, and run shellcheck and clippy with warnings denied"
+	@echo "make lint-ansible     run only ansible-lint, ruff and mypy on ansible/"
 	@echo "make clean            remove the build directory"

@@ -46,8 +46,9 @@ install_debian() {
 }
 
 # Runs the test again, in namespaces, with the argument in-namespaces and the given ones.
+# TIME_LIMIT is in seconds.
 enter_namespaces() {
-    local status=0 limit=600
+    local status=0 limit=${TIME_LIMIT:-600}
     [ -z "${PGRAFT_THOROUGH:-}" ] || limit=1500
     STARTED=-$SECONDS timeout --signal=KILL "$limit" \
         unshare --mount --net --pid --fork --kill-child --mount-proc "$0" in-namespaces "$@" ||
