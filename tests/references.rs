@@ -147,16 +147,19 @@ fn options(entries: impl IntoIterator<Item = [String; 2]>) -> String {
 fn commands(command: &[&str], common: &[[String; 2]]) -> String {
     let help = Help::of(command);
     let subcommands = help.entries("Commands:");
-    if !subcommands.is_empty() {
-        let section = |[name, _]: &[String; 2]| commands(&[command, &[name]].concat(), common);
-        return subcommands.iter().map(section).collect();
+    let section = |[name, _]: &[String; 2]| commands(&[command, &[name]].concat(), common);
+    let sections = String::from_iter(subcommands.iter().map(section));
+    // `upgrade` has both.
+    if !sections.is_empty() && !help.0.contains("--json") {
+        return sections;
     }
     let (about, rest) = help.0.split_once("\n\nUsage: ").expect("the usage");
     let about = markdown(&about.replace("\n\n", ". ").replace("..", "."));
     let usage = rest.lines().next().unwrap_or_default();
     let own = [help.entries("Arguments:"), help.entries("Options:")].concat().into_iter();
     let own = options(own.filter(|entry| !entry[1].is_empty() && !common.contains(entry)));
-    format!("\n## {}\n\n{}.\n\n    {usage}\n{own}", command.join(" "), about.trim_end_matches('.'))
+    let (name, about) = (command.join(" "), about.trim_end_matches('.'));
+    format!("\n## {name}\n\n{about}.\n\n    {usage}\n{own}{sections}")
 }
 
 #[test]

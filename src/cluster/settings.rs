@@ -11,7 +11,11 @@ pub const SETTINGS_MAX: usize = 500;
 /// The longest value.
 pub const SETTING_BYTES_MAX: usize = 1000;
 /// The longest authentication file.
-pub const AUTH_FILE_BYTES_MAX: usize = 16_000;
+pub const AUTH_FILE_BYTES_MAX: usize = 256_000;
+/// The same for nodes of pgraft 1.3.
+const AUTH_FILE_BYTES_MAX_1_3: usize = 16_000;
+/// All values together.
+pub const SETTINGS_BYTES_MAX: usize = 900_000;
 
 /// The authentication files: settings whose value is the whole `pg_hba.conf` or `pg_ident.conf`,
 /// each with the setting of PostgreSQL that names the file.
@@ -100,6 +104,11 @@ impl SharedSettings {
             .flat_map(|(node, values)| values.iter().map(move |(name, value)| (name, value, node)))
     }
 
+    /// The length of all values.
+    pub fn bytes(&self) -> usize {
+        self.all().map(|(_, value, _)| value.len()).sum()
+    }
+
     /// The keys of `pgraft.conf`.
     pub fn pgraft(&self) -> SettingValues {
         self.those(|name, of| SHARED_KEYS.contains(&name) && of.is_none())
@@ -139,6 +148,10 @@ pub fn check_version(name: &str, value: Option<&str>, version: Version) -> Resul
     if name == "synchronous_mode" && is_auto && version < Version::V1_4 {
         return Err(format!("{name} = auto needs all nodes to run pgraft 1.4"));
     }
+    if value.is_some_and(|it| it.len() > AUTH_FILE_BYTES_MAX_1_3) && version < Version::V1_4 {
+        let max = AUTH_FILE_BYTES_MAX_1_3;
+        return Err(format!("a {name} of more than {max} bytes needs all nodes to run pgraft 1.4"));
+    }
     let is_new =
         is_auth_file(name) || ["drain_timeout_ms", "max_loss", "max_replay_lag"].contains(&name);
     match is_new && version < Version::V1_3 {
@@ -170,11 +183,24 @@ pub fn is_slot_name(name: &str) -> bool {
 
 /// Whether the log can hold a setting with this name and value.
 pub fn is_setting(name: &str, value: &str) -> bool {
+    check_form(name, value).is_ok()
+}
+
+/// Says why the log cannot hold a setting.
+pub fn check_form(name: &str, value: &str) -> Result<(), String> {
     let is_plain = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '.');
     let (bytes_max, allowed) =
         if is_auth_file(name) { (AUTH_FILE_BYTES_MAX, "\t\r\n") } else { (SETTING_BYTES_MAX, "") };
-    (1..=63).contains(&name.len())
-        && name.chars().all(is_plain)
-        && value.len() <= bytes_max
-        && !value.contains(|c: char| c.is_control() && !allowed.contains(c))
+    if !(1..=63).contains(&name.len()) || !name.chars().all(is_plain) {
+        Err("a name has up to 63 letters, digits, dots and underscores".to_owned())
+    } else if value.len() > bytes_max {
+        Err(format!(
+            "the value is too long: it has {} bytes, and the limit is {bytes_max}",
+            value.len()
+        ))
+    } else if value.contains(|c: char| c.is_control() && !allowed.contains(c)) {
+        Err("the value has a line break or another control character".to_owned())
+    } else {
+        Ok(())
+    }
 }

@@ -3,8 +3,8 @@
 
 use super::slots::{Look, SlotHandle};
 
-/// The longest request: a compare-and-swap with two values of 8 KiB and a key.
-pub const REQUEST_BYTES_MAX: usize = 18 << 10;
+/// The longest request: a change of all settings of the cluster.
+pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// The state of a call.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -30,7 +30,7 @@ use super::seqlock::Words;
 /// only move the queue.
 pub const SLOTS: usize = 64;
 /// The size of a slot's buffer. The longest value of the store fits with its key, so only a
-/// compare-and-swap of two long values needs two parts.
+/// compare-and-swap of two long values, or long settings, need several parts.
 pub const PART_BYTES_MAX: usize = 9 << 10;
 
 /// The state of a slot.

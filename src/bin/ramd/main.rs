@@ -26,8 +26,8 @@ use clap::Parser;
 fn main() -> ExitCode {
     let name = std::env::args_os().next().unwrap_or_default();
     match Path::new(&name).file_name().and_then(|name| name.to_str()) {
-        Some("pgraftctl") => return cli::Ctl::parse().run(),
-        Some("pgraft-witness") => return witness::main(&cli::options::Witness::parse()),
+        Some("pgraftctl") => return cli::parse::<cli::Ctl>().run(),
+        Some("pgraft-witness") => return witness::main(&cli::parse()),
         Some(pgraft::archive::PROGRAM) => return pgraft::archive::main(),
         _ => {}
     }

@@ -25,11 +25,10 @@ use crate::cli::options::Witness;
 const INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn main(options: &Witness) -> ExitCode {
-    let outcome = match &options.command {
-        Some(setup) => setup.run(),
-        None => run(options),
-    };
-    outcome.map_or_else(
+    if let Some(setup) = &options.command {
+        return setup.run();
+    }
+    run(options).map_or_else(
         |message| {
             eprintln!("pgraft-witness: {message}");
             ExitCode::FAILURE

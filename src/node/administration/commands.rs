@@ -3,7 +3,7 @@
 //! `pgraft_force_election()` and of the hand-off before `pgraft_stop()`.
 
 use super::trial;
-use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, check_version};
+use crate::cluster::settings::{SETTINGS_BYTES_MAX, SETTINGS_MAX, SHARED_KEYS, check_version};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, Members, Primary,
@@ -204,6 +204,9 @@ impl<E: Effects> Operator<'_, E> {
             (_, Some(key)) => Err(format!("\"{key}\" must be the same on all nodes")),
             _ if known.is_err() => known,
             (None, _) => Err(format!("a cluster can have at most {SETTINGS_MAX} settings")),
+            (Some(new), _) if new.bytes() > SETTINGS_BYTES_MAX => {
+                Err(format!("all settings together can have at most {SETTINGS_BYTES_MAX} bytes"))
+            }
             (Some(new), _) => self.cx.file.check_shared(&new.pgraft()),
         };
         if let Err(message) = checked {

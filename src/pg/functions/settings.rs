@@ -11,8 +11,8 @@ use pgrx::spi::quote_identifier;
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_extern, pg_sys};
 
 use crate::cluster::settings::{
-    AUTH_FILE_BYTES_MAX, AUTH_FILES, PERMANENT_SLOTS, SETTING_BYTES_MAX, check_version,
-    is_auth_file, is_of_pgraft, is_setting, is_slot_name, is_valid_in_file, slot_names,
+    self, AUTH_FILES, PERMANENT_SLOTS, check_version, is_auth_file, is_of_pgraft, is_slot_name,
+    is_valid_in_file, slot_names,
 };
 use crate::cluster::{AdminRequest, Found, NodeRequest, SettingChanges};
 use crate::config::{Config, KEYS};
@@ -62,13 +62,8 @@ fn refuse_setting(name: &str, why: &str) {
 /// Raises an error unless the log can hold this setting. The leader checks the keys of pgraft.
 fn check_form(name: &str, value: Option<&str>) {
     let refuse = |why: &str| refuse_setting(name, why);
-    if !is_setting(name, value.unwrap_or_default()) {
-        refuse(&match is_auth_file(name) {
-            true => format!("Use a text of at most {AUTH_FILE_BYTES_MAX} bytes."),
-            false => {
-                format!("Use a plain name, and one line of at most {SETTING_BYTES_MAX} bytes.")
-            }
-        });
+    if let Err(why) = settings::check_form(name, value.unwrap_or_default()) {
+        report::raise_invalid(format!("cannot set \"{name}\" for the cluster: {why}"), "", "");
     }
     // A leader of an earlier version would store any value.
     let version = shared::get_or_raise().page().consensus().and_then(|it| it.cluster_version);

@@ -107,7 +107,7 @@ fn all_slots_can_be_used_and_are_freed() {
 }
 
 #[test]
-fn requests_of_two_parts_arrive_complete_and_longer_ones_are_refused() {
+fn requests_of_several_parts_arrive_complete_and_longer_ones_are_refused() {
     let slots = slots();
     let mut server = RequestServer::new(slots);
     let too_long = Call::submit(slots.claim(1, 1).unwrap(), long(REQUEST_BYTES_MAX + 1));
@@ -115,14 +115,14 @@ fn requests_of_two_parts_arrive_complete_and_longer_ones_are_refused() {
     assert_eq!(slots.in_use(), 0);
     for len in [0, 1, PART_BYTES_MAX, PART_BYTES_MAX + 1, REQUEST_BYTES_MAX] {
         let mut call = call(slots, 7, &long(len));
-        if len > PART_BYTES_MAX {
+        for sent in 1..len.div_ceil(PART_BYTES_MAX) {
             assert_eq!(
                 serve(&mut server),
                 (vec![], vec![7]),
                 "the backend must send the next part"
             );
             assert!(!call.slot().was_taken());
-            assert_eq!(server.held_bytes(), PART_BYTES_MAX);
+            assert_eq!(server.held_bytes(), sent * PART_BYTES_MAX);
             assert_eq!(call.poll(), Poll::Moved);
         }
         assert_eq!(call.poll(), Poll::Waiting);

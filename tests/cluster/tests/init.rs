@@ -197,6 +197,10 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
     let plan = db1.as_root("pgraftctl init --dry-run")?;
     expect(plan.contains("ramd --daemonize") && !plan.contains("/etc/systemd"), || plan.clone())?;
     db1.init()?;
+    let again = db1.as_root("pgraftctl init --json --name other --network samenet 2>/dev/null")?;
+    let again: serde_json::Value = serde_json::from_str(&again).unwrap_or_default();
+    let answer = ["changed", "not_applied", "join_codes"].map(|field| again[field].to_string());
+    equal(&*answer.join(" "), r#"false ["--name"] []"#, "the answer of a second init")?;
 
     // The administrator chooses other secrets. A repeated command sets the password of the role.
     db1.as_root(

@@ -9,6 +9,7 @@ mod answers;
 mod applications;
 mod archive;
 mod archive_gate;
+mod automation;
 mod backup;
 mod busy;
 mod chaos;

@@ -35,7 +35,7 @@ fn settings_reach_all_servers_and_outlast_copies_and_rewinds() {
         all_have(cluster, "work_mem", ["1GB", "64MB", "64MB"])?;
         all_have(cluster, "shop.note", [text; 3])?;
         all_have(cluster, "search_path", ["\"a b\", public"; 3])?;
-        node.await_output(&["config", "show"], "# node1\ntemp_buffers = '9MB'")?;
+        node.await_output(&["config", "show"], "[node node1]\ntemp_buffers = '9MB'")?;
         node.await_output(&["config", "show", "--node", "node1"], "work_mem = 1GB")?;
         node.await_output(&["doctor"], "No problems found.")?;
 

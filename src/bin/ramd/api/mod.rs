@@ -119,13 +119,16 @@ pub fn start(operator: Arc<Operator>, listener: Listener) -> Result<Server> {
         threads::spawn(&name, body).map_err(std::io::Error::other)
     });
     let scheme = if listener.tls.is_some() { "https" } else { "http" };
-    let mut limits = Limits::default();
+    let mut limits = Limits { body_bytes_max: BODY_BYTES_MAX, ..Limits::default() };
     limits.connections_max += followers::WATCHERS_MAX;
     let server = Server::start(listener.socket, listener.tls, limits, spawn, ApiService(api));
     let server = server.map_err(Error::system("start the API"))?;
     log::info!("the API listens on {scheme}://{}; the web page is at /ui", server.address());
     Ok(server)
 }
+
+/// Enough for all settings of a cluster, with the escapes of JSON.
+pub const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Loads new versions of the certificate, key, and client authorities.
 pub fn reload(server: &Server, settings: &Settings) {

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::client::{Answer, Client};
-use super::{Exit, Failure, How, pretty, print};
+use super::{Exit, Failure, How, output, print, roles, servers};
 use crate::model::answer::{DryRun, OneOperation};
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
@@ -30,16 +30,43 @@ impl How {
 
     /// Waits for the end of a change. Prints its progress to standard error, and the outcome to
     /// standard output.
-    pub(super) fn request_at(&self, client: &Client, mut change: Change) -> Result<Exit, Failure> {
-        let as_json = self.connection.json;
+    pub(super) fn request_at(&self, client: &Client, change: Change) -> Result<Exit, Failure> {
+        let is_effective = !is_without_effect(&change, client);
+        self.request_known(client, change, is_effective)
+    }
+
+    /// The same if the caller knows whether it would change anything. It is requested in any case,
+    /// because that knowledge may be outdated.
+    pub(super) fn request_known(
+        &self,
+        client: &Client,
+        change: Change,
+        is_effective: bool,
+    ) -> Result<Exit, Failure> {
+        match self.attempt(client, change.clone(), is_effective) {
+            Err(refusal) if change.holds_by(&refusal.reason) => output::unchanged(&refusal.message),
+            outcome => outcome,
+        }
+    }
+
+    fn attempt(
+        &self,
+        client: &Client,
+        mut change: Change,
+        is_effective: bool,
+    ) -> Result<Exit, Failure> {
         let check = |change: &Change, plan: &DryRun| {
             let checked = change.check_losses(&plan.destroys, self.may_destroy);
             checked.map_err(|error| Failure::refused(error.message).hint(error.hint))
         };
+        let remark = if is_effective { "" } else { "; this was so already" };
         if self.mode.dry_run {
             let answer = dry_run(client, &change)?;
-            print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
-            return check(&change, &answer.data()?).map(|()| Exit::Success);
+            output::report(&answer.body);
+            print(&format!("{}{remark}\n", answer.message()));
+            check(&change, &answer.data()?)?;
+            output::changed(is_effective);
+            return Ok(Exit::Success);
         }
         let mut query = "wait=false".to_owned();
         let may_ask = (change.interrupts() || self.may_destroy) && !self.mode.yes;
@@ -59,13 +86,30 @@ impl How {
             }
             query += &format!("&plan={plan}");
         }
-        let operation = follow(client, send(client, &change, &query)?, as_json)?;
-        if as_json {
-            print(&pretty(&operation));
-            return Ok(exit_of(&operation));
-        }
-        print(&(message_of(operation)? + "\n"));
+        let operation = follow(client, send(client, &change, &query)?, self.connection.json)?;
+        output::report(&operation);
+        output::changed(is_effective && operation.state != State::Refused);
+        print(&format!("{}{remark}\n", message_of(operation)?));
         Ok(Exit::Success)
+    }
+}
+
+/// Whether ramd would execute a change although its result holds.
+fn is_without_effect(change: &Change, client: &Client) -> bool {
+    let holds = |rule: &dyn Fn(&Cluster) -> bool| client.cluster().is_ok_and(|it| rule(&it));
+    let is_planned = |it: &Cluster, name: &str| it.scheduled.iter().any(|it| it.name == name);
+    match change {
+        Change::Pause { duration_ms: None } => holds(&|it| it.pause && !is_planned(it, "resume")),
+        Change::Resume {} => holds(&|it| !it.pause),
+        Change::Cancel {} => holds(&|it| !is_planned(it, "switchover")),
+        Change::AddNode { id, .. } => {
+            holds(&|it| it.members.iter().chain(&it.witnesses).any(|it| u64::from(it.id) == id.0))
+        }
+        Change::SetRoles { node, roles } => holds(&|it| {
+            servers::find(it, &node.0).is_ok_and(|member| roles::has(member, roles, it))
+        }),
+        Change::CancelCopy {} => holds(&|it| it.reported_by.activity.repair().is_none()),
+        _ => false,
     }
 }
 
@@ -90,19 +134,13 @@ pub fn execute_plan(
     message_of(follow(client, send(client, change, &query)?, true)?)
 }
 
-fn exit_of(operation: &Operation) -> Exit {
-    match operation.state {
-        State::Done => Exit::Success,
+fn message_of(operation: Operation) -> Result<String, Failure> {
+    let exit = match operation.state {
+        State::Done => return Ok(operation.message),
         State::Refused => Exit::Refused,
         State::Running | State::Unknown => Exit::NoAnswer,
-    }
-}
-
-fn message_of(operation: Operation) -> Result<String, Failure> {
-    match exit_of(&operation) {
-        Exit::Success => Ok(operation.message),
-        exit => Err(Failure::new(exit, operation.message).hint(operation.hint)),
-    }
+    };
+    Err(Failure::new(exit, operation.message).hint(operation.hint))
 }
 
 pub fn dry_run(client: &Client, change: &Change) -> Result<Answer, Failure> {

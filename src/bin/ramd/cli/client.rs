@@ -164,7 +164,12 @@ impl Client {
 
     /// Requests a change. Nodes that cannot execute it are skipped.
     pub fn post(&self, path: &str, body: &Value) -> Result<Answer, Failure> {
-        self.first(path, Some(&body.to_string()))
+        let (body, max) = (body.to_string(), api::BODY_BYTES_MAX);
+        // ramd would close the connection in the middle of the request.
+        if body.len() > max {
+            return Err(Failure::refused(format!("the request is longer than {max} bytes")));
+        }
+        self.first(path, Some(&body))
     }
 
     /// The tokens that the file has now: a command may outlast a change of the token.

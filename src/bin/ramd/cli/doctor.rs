@@ -3,7 +3,7 @@
 use super::client::{Client, best};
 use super::servers::client_of;
 use super::show::text;
-use super::{Connection, Exit, Failure, pretty, print};
+use super::{Connection, Exit, Failure, output, print};
 use crate::base::clock::unix_ms;
 use crate::base::threads;
 use crate::model::member::{Member, State};
@@ -41,7 +41,7 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     let is_healthy = all.is_empty() && of_status.is_empty();
     if connection.json {
         let of_cluster = of_status.into_iter().map(|finding| finding.on("cluster"));
-        print(&pretty(Vec::from_iter(of_cluster.chain(all))));
+        output::show(Vec::from_iter(of_cluster.chain(all)), "");
     } else if is_healthy {
         print("No problems found.\n");
     } else {

@@ -27,7 +27,7 @@ use super::context::{RAMD_CONF, with_ramd_conf};
 use super::init::access::as_owner_of;
 use super::init::systemd;
 use super::servers::POLL_INTERVAL;
-use super::{Exit, Failure, How, print};
+use super::{Exit, Failure, How, output, print};
 use crate::act::slots;
 use crate::act::standby::{alter, altered};
 use crate::base::error::Error;
@@ -108,8 +108,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             notice!("{what}");
         }
     }
+    let is_member = !data.join(LEFT_FILE).exists();
     // Even a server without subscriptions may get some from WAL that it has yet to replay.
-    let holds = !data.join(LEFT_FILE).exists()
+    let holds = is_member
         && !settings.as_ref().is_some_and(|settings| options.is_writer(settings))
         && !is_last_member(&data, &ramd_conf);
     let archives = |settings: &Settings| {
@@ -128,12 +129,14 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         what.extend(warnings.iter().filter(|it| it.severity > Severity::Note).map(Finding::clause));
     }
     if options.how.mode.dry_run {
+        output::changed(is_member);
         print(&format!("this would {what}\n"));
         return Ok(Exit::Success);
     }
     if !options.how.mode.yes {
         confirm(&what)?;
     }
+    output::changed(is_member);
     if let Some((client, change)) = &removal {
         execute(client, change)?;
     }

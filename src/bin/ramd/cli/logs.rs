@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::Client;
 use super::servers::{client_of, find};
 use super::show::text;
-use super::{Connection, Exit, Failure, pretty, print};
+use super::{Connection, Exit, Failure, output};
 use crate::base::clock::iso8601;
 use crate::model::answer::{Events, Log, LogLine, Moments, TimedEvent};
 use crate::model::event::{Event, Kind, Moment};
@@ -29,7 +29,7 @@ pub fn history(
     let lines = lines.unwrap_or(if since.is_some() { usize::MAX } else { HISTORY_LINES });
     let latest = &history[history.len().saturating_sub(lines)..];
     let line = |moment: &Moment| text(&format!("{}  {}", moment.time, moment.text)) + "\n";
-    print(&if connection.json { pretty(latest) } else { latest.iter().map(line).collect() });
+    output::show(latest, &String::from_iter(latest.iter().map(line)));
     Ok(Exit::Success)
 }
 
@@ -47,18 +47,20 @@ pub fn run(
     let mut is_first = true;
     loop {
         match read(&client, lines, is_first) {
+            Ok(all) if !follow => {
+                let text = String::from_iter(all.iter().map(|line| line.format(false)));
+                output::show(Vec::from_iter(all.iter().map(Line::json)), &text);
+                return Ok(Exit::Success);
+            }
             Ok(all) => {
                 let new = all.iter().filter(|line| !printed.contains(*line));
-                if !print(&new.map(|line| line.format(connection.json)).collect::<String>()) {
+                if !output::stream(&String::from_iter(new.map(|it| it.format(connection.json)))) {
                     return Ok(Exit::Success);
                 }
                 printed = all.into_iter().collect();
             }
-            Err(failure) if is_first || !follow => return Err(failure),
+            Err(failure) if is_first => return Err(failure),
             Err(failure) => notice!("pgraftctl: {failure}"),
-        }
-        if !follow {
-            return Ok(Exit::Success);
         }
         is_first = false;
         sleep(FOLLOW_INTERVAL);
@@ -74,10 +76,14 @@ struct Line {
 }
 
 impl Line {
+    fn json(&self) -> Value {
+        json!({ "time": iso8601(self.unix_ms), "source": self.source, "text": self.text })
+    }
+
     fn format(&self, as_json: bool) -> String {
         let (time, source, text) = (iso8601(self.unix_ms), self.source, &self.text);
         match as_json {
-            true => json!({ "time": time, "source": source, "text": text }).to_string() + "\n",
+            true => self.json().to_string() + "\n",
             false => format!("{time}  {source:<6}  {text}\n"),
         }
     }

@@ -7,10 +7,11 @@
 //! - `servers` — starts, stops and restarts the servers of one or all nodes
 //! - `upgrade` — another major version of PostgreSQL
 //! - `recover`, `leave` — after the loss of a majority; makes a server a plain one
-//! - `config` — the settings of the cluster; `superuser` changes those that need a grant
+//! - `config` — the settings of the cluster, and the file that has all of them
 //! - `watcher` — learns of changes of the primary; `watch` prints them, `follow` tells PgBouncer
 //! - `site` — the second site
-//! - `show`, `logs`, `doctor` — what they print
+//! - `status`, `show`, `logs`, `doctor` — the commands that read
+//! - `output` — text or JSON
 //! - `times` — points in time and durations
 //! - `generate` — completions for shells, and man pages
 //! - `options` — the options of the daemon
@@ -36,33 +37,32 @@ mod interrupt;
 mod leave;
 mod logs;
 pub mod options;
+mod output;
 mod recover;
 mod restart;
 mod roles;
 mod servers;
 mod show;
 mod site;
-mod superuser;
+mod status;
 mod times;
 mod upgrade;
 mod watch;
 mod watcher;
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use serde::Serialize;
-use serde_json::json;
 
-use crate::api::patroni;
 use crate::base::error::Error;
 use crate::model::change::Command::{Reinit, Reload, Start, Stop};
 use crate::model::change::{Change, NodeName, Whole};
 use client::Client;
+pub use output::parse;
+use output::print;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -135,7 +135,7 @@ PGRAFT_CA_FILE, PGRAFT_CERT_FILE, PGRAFT_KEY_FILE.";
 
 impl Ctl {
     pub fn run(&self) -> ExitCode {
-        run(&self.command)
+        output::end("pgraftctl", execute(&self.command))
     }
 }
 
@@ -153,6 +153,15 @@ pub enum Command {
         /// The time between two refreshes in seconds.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=3600))]
         interval: u64,
+    },
+    /// Wait until the cluster is healthy
+    Wait {
+        #[command(flatten)]
+        connection: Connection,
+        /// Fail after this time, such as 90s or 1h.
+        #[arg(long = "for", value_name = "DURATION", default_value = "2m")]
+        #[arg(value_parser = times::parse_duration)]
+        limit: Duration,
     },
     /// Move the primary to another node without data loss
     Switchover {
@@ -420,7 +429,7 @@ pub struct Connection {
     /// The private key of the client certificate.
     #[arg(long, value_name = "FILE", env = "PGRAFT_KEY_FILE", requires = "cert_file")]
     key_file: Option<PathBuf>,
-    /// Print JSON.
+    /// Print one JSON document, also after an error.
     #[arg(long)]
     json: bool,
     /// The time limit for each answer in seconds; at least 20 for a change.
@@ -443,21 +452,14 @@ impl Connection {
     }
 }
 
-fn run(command: &Command) -> ExitCode {
-    let exit = execute(command).unwrap_or_else(|failure| {
-        notice!("pgraftctl: {failure}");
-        failure.exit
-    });
-    ExitCode::from(exit as u8)
-}
-
 fn execute(command: &Command) -> Result<Exit, Failure> {
     match command {
         Command::Init(options) => init::run(options),
-        Command::Status { connection, watch: false, .. } => status(connection),
+        Command::Status { connection, watch: false, .. } => status::once(connection),
         Command::Status { connection, interval, .. } => {
-            refresh(connection, Duration::from_secs(*interval))
+            status::refresh(connection, Duration::from_secs(*interval))
         }
+        Command::Wait { connection, limit } => status::wait(connection, *limit),
         Command::Switchover { cancel: true, how, .. } => servers::cancel(how),
         Command::Switchover { to, leader, at, force, how, .. } => {
             if let Some(at) = at.filter(|_| !how.connection.json) {
@@ -520,50 +522,7 @@ fn named(node: &Option<String>) -> Option<NodeName> {
     node.clone().map(NodeName)
 }
 
-fn status(connection: &Connection) -> Result<Exit, Failure> {
-    let (text, exit) = status_text(&Client::new(connection)?, connection.json)?;
-    print(&text);
-    Ok(exit)
-}
-
 fn certificate(connection: &Connection) -> Result<Exit, Failure> {
     print(&Client::new(connection)?.authorities()?);
     Ok(Exit::Success)
-}
-
-fn status_text(client: &Client, as_json: bool) -> Result<(String, Exit), Failure> {
-    let cluster = client.cluster()?;
-    let exit = if cluster.problems.is_empty() { Exit::Success } else { Exit::Unhealthy };
-    // Scripts read the output of `--json` as they read `/cluster`.
-    Ok((if as_json { pretty(patroni::cluster(&cluster)) } else { show::status(&cluster) }, exit))
-}
-
-fn refresh(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {
-    let client = Client::new(connection)?;
-    if !connection.json {
-        print("\x1b[2J");
-    }
-    loop {
-        let text = match status_text(&client, connection.json) {
-            Ok((text, _)) => text,
-            Err(failure) => format!("{failure}\n"),
-        };
-        // Overwriting the lines flickers less than clearing the screen.
-        let lines: String = text.lines().map(|line| format!("{line}\x1b[K\n")).collect();
-        let screen = if connection.json { text } else { format!("\x1b[H{lines}\x1b[J") };
-        if !print(&screen) {
-            return Ok(Exit::Success);
-        }
-        std::thread::sleep(interval);
-    }
-}
-
-fn pretty(value: impl Serialize) -> String {
-    format!("{:#}\n", json!(value))
-}
-
-/// Returns false if the reader of the output has ended, such as `head`.
-fn print(text: &str) -> bool {
-    let mut out = std::io::stdout().lock();
-    out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok()
 }

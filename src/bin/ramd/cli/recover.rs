@@ -13,7 +13,7 @@ use super::change::{confirm, execute};
 use super::client::Client;
 use super::servers::POLL_INTERVAL;
 use super::show::text;
-use super::{Connection, Exit, Failure, How, pretty, print};
+use super::{Connection, Exit, Failure, How, output, print};
 use crate::model::change::{Change, Whole};
 use crate::model::cluster::{Cluster, Writes};
 
@@ -48,11 +48,7 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<Exit, Failure> {
     let (how, client) = (&options.how, Client::new(&options.how.connection)?.with_members()?);
     let (plan, nodes) = options.plan(&client)?;
-    if how.connection.json && how.mode.dry_run {
-        print(&pretty(json!({ "dry_run": true, "would": plan.text })));
-    } else if !how.connection.json {
-        print(&plan.text.lines().map(|line| text(line) + "\n").collect::<String>());
-    }
+    print(&plan.text.lines().map(|line| text(line) + "\n").collect::<String>());
     if options.from_archive && plan.can_replay == Some(false) {
         let message = "the next primary has WAL that is not in the timeline of the archive";
         return Err(Failure::new(Exit::Refused, message)
@@ -72,6 +68,8 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         ));
     }
     if how.mode.dry_run {
+        output::report(json!({ "dry_run": true, "would": plan.text }));
+        output::changed(plan.founder.is_some());
         return Ok(Exit::Success);
     }
     if let Some((founder, recovery)) = &plan.founder {
@@ -94,13 +92,12 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             execute(&nodes[node], &change).map_err(|failure| {
                 failure.and("The recovery is not complete. Repeat the command to continue.")
             })?;
+            output::changed(true);
         }
     }
     let cluster = wait(&client, &plan)?;
-    print(&match how.connection.json {
-        true => pretty(&cluster.verdict),
-        false => text(&cluster.verdict.text) + "\n",
-    });
+    output::report(&cluster.verdict);
+    print(&(text(&cluster.verdict.text) + "\n"));
     Ok(Exit::Success)
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::client::Client;
-use super::{Exit, Failure, How, Servers, change, print};
+use super::{Exit, Failure, How, Servers, change, output, print};
 use crate::base::threads;
 use crate::model::change::{Change, Command, DRAIN_PATH};
 use crate::model::cluster::Cluster;
@@ -135,12 +135,13 @@ fn in_order(
         notice!("{}:", member.name);
         // No standby is left that could take over, whatever the last reports say.
         let stays = command == Command::Stop && is_primary(member) && failure.is_none();
-        if stays && how.mode.dry_run && !how.connection.json {
+        if stays && how.mode.dry_run && !is_stopped {
+            output::changed(true);
             print(&format!("this would stop the server of {} last\n", member.name));
             continue;
         }
         let how = if stays { &how.confirmed(true) } else { how };
-        if let Err(error) = control(how, client, member, command).and_then(expect) {
+        if let Err(error) = control(how, client, member, command) {
             notice!("{error}");
             if command == Command::Stop && error.exit == Exit::Refused {
                 // ramd refuses to stop a server that a user has stopped before.
@@ -156,20 +157,13 @@ fn in_order(
     failure.map_or(Ok(Exit::Success), Err)
 }
 
-pub fn expect(exit: Exit) -> Result<(), Failure> {
-    match exit {
-        Exit::Success => Ok(()),
-        exit => Err(Failure::new(exit, "the other nodes were not changed")),
-    }
-}
-
 /// Cancels the planned switchovers. Each ramd may have a plan of its own.
 pub fn cancel(how: &How) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
     let mut outcome = Ok(Exit::Success);
     for Member { name, api_url, .. } in client.cluster()?.members {
         match api_url.map(|url| how.request_at(&client.only(&url), Change::Cancel {})) {
-            Some(Ok(exit)) => expect(exit)?,
+            Some(Ok(_)) => {}
             Some(Err(failure)) if failure.exit != Exit::NoAnswer => return Err(failure),
             _ => {
                 let message = format!("the ramd of {name} does not answer, and may have a plan");

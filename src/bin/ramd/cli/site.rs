@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use super::client::Client;
 use super::show::text;
-use super::{Connection, Exit, Failure, How, pretty, print};
+use super::{Connection, Exit, Failure, How, output};
 use crate::model::change::Change;
 use crate::report::screen;
 
@@ -73,6 +73,6 @@ fn status(connection: &Connection) -> Result<Exit, Failure> {
         text(&screen::sites(&cluster).unwrap_or("This cluster has no other site.".to_owned()))
             + "\n";
     out.extend(problem.iter().map(|it| format!("! {}\n", text(&it.problem))));
-    print(&if connection.json { pretty(&cluster.site) } else { out });
+    output::show(&cluster.site, &out);
     Ok(if problem.is_none() { Exit::Success } else { Exit::Unhealthy })
 }

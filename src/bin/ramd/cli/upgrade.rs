@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use pgraft::repair::upgrade::{Part, Phase, Stage, Upgrade};
 
 use super::client::Client;
-use super::{Connection, Exit, Failure, Force, How, change, pretty, print, show};
+use super::{Connection, Exit, Failure, Force, How, change, output, print, show};
 use crate::base::clock::unix_ms;
 use crate::model::answer::{DryRun, LastUpgrade};
 use crate::model::change::{Change, UPGRADE_PATH, Whole};
@@ -57,7 +57,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         None => begin(options),
         Some(Command::Status(connection)) => {
             let watcher = Watcher::new(connection)?;
-            watcher.show(&watcher.last()?.ok_or_else(none)?)
+            let record = watcher.last()?.ok_or_else(none)?;
+            output::show(&record, &watcher.state(&record));
+            Ok(Exit::Success)
         }
         Some(Command::Abort { force, how }) => {
             end(&how.with(*force), Change::AbortUpgrade { id: None }, |it| {
@@ -84,10 +86,14 @@ fn begin(Options { to, bin_directory, how, .. }: &Options) -> Result<Exit, Failu
     if !confirm && !how.mode.dry_run {
         change::check_terminal("upgrade all servers")?;
     }
-    change::execute_quietly(&watcher.client, &Change::Upgrade { id, to, bin_directory, confirm })?;
+    let request = Change::Upgrade { id, to, bin_directory, confirm };
+    match change::execute_quietly(&watcher.client, &request) {
+        Err(it) if request.holds_by(&it.reason) => return output::unchanged(&it.message),
+        outcome => outcome?,
+    };
     let mut record = watcher.follow(id.0, |it| it.phase != Phase::Checking)?;
     let plan = Story { record: &record, cluster: &watcher.cluster }.plan();
-    if record.phase != Phase::Aborted && !how.connection.json {
+    if record.phase != Phase::Aborted {
         print(&show::lines(&plan));
     }
     if record.phase == Phase::Checked {
@@ -95,9 +101,8 @@ fn begin(Options { to, bin_directory, how, .. }: &Options) -> Result<Exit, Failu
         let answer = if how.mode.dry_run { Ok(()) } else { change::confirm(&question) };
         if how.mode.dry_run || answer.is_err() {
             change::execute_quietly(&watcher.client, &Change::AbortUpgrade { id: Some(id) })?;
-            if how.connection.json {
-                print(&pretty(serde_json::json!({ "plan": plan, "upgrade": record })));
-            }
+            output::report(serde_json::json!({ "plan": plan, "upgrade": record }));
+            output::changed(how.mode.dry_run);
             return answer.map(|()| Exit::Success);
         }
         change::execute_quietly(&watcher.client, &Change::ConfirmUpgrade { id })?;
@@ -108,11 +113,11 @@ fn begin(Options { to, bin_directory, how, .. }: &Options) -> Result<Exit, Failu
         let is_done = !it.needs_upkeep && !it.late().any(|id| is_late(id) && !is_copied(id));
         it.phase == Phase::Aborted || it.phase.is_open() && !it.phase.is_outage() && is_done
     })?;
+    output::report(&record);
     if record.phase != Phase::Aborted {
-        return watcher.show(&record);
-    }
-    if how.connection.json {
-        print(&pretty(&record));
+        output::changed(true);
+        print(&watcher.state(&record));
+        return Ok(Exit::Success);
     }
     let story = Story { record: &record, cluster: &watcher.cluster };
     let hint = record.failure.as_ref().map_or("", |it| &it.hint);
@@ -123,10 +128,14 @@ fn begin(Options { to, bin_directory, how, .. }: &Options) -> Result<Exit, Failu
 fn end(how: &How, change: Change, is_done: fn(&Upgrade) -> bool) -> Result<Exit, Failure> {
     let mut watcher = Watcher::new(&how.connection)?;
     if how.mode.dry_run {
-        return how.request_at(&watcher.client, change);
+        let is_finished = watcher.last()?.is_some_and(|it| it.phase == Phase::Finished);
+        return how.request_known(&watcher.client, change, !is_finished);
     }
+    let plan: DryRun = match change::dry_run(&watcher.client, &change) {
+        Err(it) if change.holds_by(&it.reason) => return output::unchanged(&it.message),
+        answer => answer?.data()?,
+    };
     let before = watcher.last()?.ok_or_else(none)?;
-    let plan: DryRun = change::dry_run(&watcher.client, &change)?.data()?;
     let checked = change.check_losses(&plan.destroys, how.may_destroy);
     checked.map_err(|error| Failure::refused(error.message).hint(error.hint))?;
     if !how.mode.yes && before.phase == Phase::Serving {
@@ -138,7 +147,10 @@ fn end(how: &How, change: Change, is_done: fn(&Upgrade) -> bool) -> Result<Exit,
     let is_later = |it: &Upgrade| it.serial > before.serial || it.phase == Phase::Finished;
     let record = watcher.follow(before.id, |it| is_later(it) && is_done(it))?;
     let has_failed = matches!(change, Change::AbortUpgrade { .. }) && record.phase.is_open();
-    watcher.show(&record).map(|exit| if has_failed { Exit::Refused } else { exit })
+    output::report(&record);
+    output::changed(!has_failed && before.phase != Phase::Finished);
+    print(&watcher.state(&record));
+    Ok(if has_failed { Exit::Refused } else { Exit::Success })
 }
 
 struct Watcher {
@@ -170,10 +182,8 @@ impl Watcher {
         }
     }
 
-    fn show(&self, record: &Upgrade) -> Result<Exit, Failure> {
-        let story = Story { record, cluster: &self.cluster };
-        print(&if self.as_json { pretty(record) } else { show::lines(&story.state()) });
-        Ok(Exit::Success)
+    fn state(&self, record: &Upgrade) -> String {
+        show::lines(&Story { record, cluster: &self.cluster }.state())
     }
 
     /// Prints the steps of the upgrade with this id, until its record `is_done`.

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::client::Client;
 use super::show::text;
 use super::watcher::{TIMEOUT_SECONDS, Watcher};
-use super::{Connection, Exit, Failure, print};
+use super::{Connection, Exit, Failure, output};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::logging;
 use crate::model::watch::{Followed, State, Watch};
@@ -51,7 +51,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         count += 1;
         let line =
             if options.connection.json { json!(watch).to_string() } else { sentence(&watch) };
-        if !print(&format!("{line}\n")) {
+        if !output::stream(&format!("{line}\n")) {
             break;
         }
         options.exec.iter().for_each(|command| execute(command, &watch));

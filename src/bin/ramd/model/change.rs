@@ -223,6 +223,17 @@ impl Change {
             .hint(&format!("To allow that, add --force, or force=true in the API.{more}")))
     }
 
+    /// Whether a refusal with this reason means that the wanted state holds already.
+    pub fn holds_by(&self, reason: &str) -> bool {
+        use Change::*;
+        match self {
+            // The primary may be lost, or be another one at that time.
+            Failover { .. } | Switchover { at_unix_ms: Some(_), .. } => false,
+            RemoveNode { .. } => reason == "no_such_member",
+            _ => reason.starts_with("already_"),
+        }
+    }
+
     /// Whether it begins or ends a major upgrade.
     pub fn is_of_upgrade(&self) -> bool {
         use Change::*;

@@ -88,7 +88,7 @@ pub fn rules(file: &File) -> Vec<String> {
 }
 
 /// Cuts the rule at the first option that may have a password.
-fn without_secrets(rule: &str) -> String {
+pub fn without_secrets(rule: &str) -> String {
     let options = ["ldapbindpasswd=", "ldapurl=", "radiussecret"];
     match options.into_iter().filter_map(|option| rule.find(option)).min() {
         Some(at) => format!("{}...", &rule[..at]),

@@ -48,6 +48,9 @@ pub struct Options {
     /// service that follows, and exits. Repeat the option for further databases.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     set_up: Vec<String>,
+    /// Show what --set-up would do, without doing it.
+    #[arg(long, requires = "set_up")]
+    dry_run: bool,
     /// Point PgBouncer to the present primary, and exit.
     #[arg(long, conflicts_with = "set_up")]
     once: bool,
@@ -78,7 +81,7 @@ impl Files {
 pub fn run(options: &Options) -> Result<Exit, Failure> {
     let files = Files::of(&options.ini)?;
     if !options.set_up.is_empty() {
-        return set_up::run(&files, &options.set_up, &options.connection);
+        return set_up::run(&files, &options.set_up, &options.connection, options.dry_run);
     }
     let owner = fs::metadata(&files.directory).map_err(|error| {
         Failure::from(Error::file("access", &files.directory)(error))

@@ -17,7 +17,7 @@ use crate::base::files;
 use crate::cli::client::Client;
 use crate::cli::init::systemd;
 use crate::cli::show::text;
-use crate::cli::{Connection, Exit, Failure, context, print};
+use crate::cli::{Connection, Exit, Failure, context, output, print};
 use crate::model::cluster::Cluster;
 use crate::model::watch::Watch;
 
@@ -26,7 +26,12 @@ const HEAD: &str = "\
 ; A name that ends in _ro leads to the standbys, and any other one to the primary.
 ";
 
-pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<Exit, Failure> {
+pub fn run(
+    files: &Files,
+    names: &[String],
+    connection: &Connection,
+    dry_run: bool,
+) -> Result<Exit, Failure> {
     let is_plain = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     let is_valid = |name: &&String| !name.is_empty() && *name != "pgbouncer" && is_plain(name);
     if let Some(name) = names.iter().find(|name| !is_valid(name) || name.ends_with(OF_STANDBYS)) {
@@ -52,6 +57,11 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
             urls.push(url);
         }
     }
+    // A member that is down must not be forgotten.
+    let known = context::load(&files.context, &Connection::to(None)).map(|it| it.0.url);
+    if let Some(known) = known.ok().filter(|known| urls.iter().all(|it| known.contains(it))) {
+        urls = if warnings_of_silent(&client.cluster()?).is_empty() { urls } else { known };
+    }
 
     if watch.primary.is_none() {
         return Err(Failure::refused("this node knows no primary")
@@ -72,6 +82,19 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
     let former = fs::read(&files.ini).map_err(Error::file("read", &files.ini))?;
     let before = [&files.databases, &files.context].map(|path| (path, fs::read(path).ok()));
     let databases = databases(files, names, &watch)?;
+    let (ini, context) = (with_include(&former, files, names), context_text(&urls, &given)?);
+    let [(_, old_databases), (_, old_context)] = &before;
+    let after_time = |text: &[u8]| text.splitn(2, |it| *it == b'\n').last().map(<[u8]>::to_vec);
+    let is_same = (ini == former && old_databases.as_ref() == Some(&databases))
+        && old_context.as_deref().and_then(after_time) == after_time(context.as_bytes());
+    if dry_run {
+        output::changed(!is_same);
+        let what = if is_same { "change nothing" } else { "change PgBouncer's files" };
+        print(&format!("this would {what}\n"));
+        return Ok(Exit::Success);
+    }
+    let (databases, _) = ini::redirect(&databases, &watch)
+        .ok_or_else(|| Failure::refused("the primary has no valid address"))?;
     let created = fs::DirBuilder::new().recursive(true).mode(0o750).create(&files.directory);
     created.map_err(Error::file("create", &files.directory))?;
     let own = |path: &Path| {
@@ -86,8 +109,8 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         |text: &[u8]| fs::write(&files.ini, text).map_err(Error::file("write", &files.ini));
     let outcome = own(&files.directory)
         .and_then(|()| write(&files.databases, &databases))
-        .and_then(|()| write(&files.context, context_text(&urls, &given)?.as_bytes()))
-        .and_then(|()| write_ini(&with_include(&former, files, names)))
+        .and_then(|()| write(&files.context, context.as_bytes()))
+        .and_then(|()| write_ini(&ini))
         .map_err(Failure::from)
         .and_then(|()| try_once(files));
     if let Err(failure) = outcome {
@@ -99,6 +122,7 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         let _ = fs::remove_dir(&files.directory);
         return Err(failure.and("PgBouncer's files are as they were."));
     }
+    output::changed(!is_same);
     for name in names {
         print(&format!(
             "Database {name} leads to the primary, and {name}{OF_STANDBYS} to the standbys.\n"
@@ -106,7 +130,14 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
     }
     print(&format!("Their other settings are in {}.\n", files.databases.display()));
     print(&String::from_iter(warnings.iter().map(|warning| format!("WARNING: {warning}.\n"))));
-    start_service(&files.ini)
+    start_service(&files.ini, is_same)
+}
+
+fn warnings_of_silent(cluster: &Cluster) -> Vec<String> {
+    let silent = cluster.members.iter().filter(|member| member.api_url.is_none());
+    Vec::from_iter(silent.map(|member| {
+        format!("the address of the ramd of {} is unknown; give it by --url", text(&member.name))
+    }))
 }
 
 fn warnings(
@@ -115,10 +146,7 @@ fn warnings(
     names: &[String],
     followed: &[String],
 ) -> Vec<String> {
-    let silent = cluster.members.iter().filter(|member| member.api_url.is_none());
-    let mut all = Vec::from_iter(silent.map(|member| {
-        format!("the address of the ramd of {} is unknown; give it by --url", text(&member.name))
-    }));
+    let mut all = warnings_of_silent(cluster);
     for name in names {
         let value = [name, "*"].into_iter().find_map(|key| ini::value(entries, "databases", key));
         if value.is_none() {
@@ -177,8 +205,6 @@ fn databases(files: &Files, names: &[String], watch: &Watch) -> Result<Vec<u8>, 
             text.extend(format!("{own} = {value}{dbname}\n").bytes());
         }
     }
-    let (text, _) = ini::redirect(&text, watch)
-        .ok_or_else(|| Failure::refused("the primary has no valid address"))?;
     Ok(text)
 }
 
@@ -228,12 +254,13 @@ fn try_once(files: &Files) -> Result<(), Failure> {
     output.status.success().then_some(()).ok_or_else(|| Failure::refused(said.trim()))
 }
 
-fn start_service(ini: &Path) -> Result<Exit, Failure> {
+/// A follower that runs with the same files is not interrupted.
+fn start_service(ini: &Path, is_same: bool) -> Result<Exit, Failure> {
     let escape = ["--path", "--template=pgraft-pgbouncer@.service"];
     let unit = systemd::is_running()
         .then(|| systemd::run(Command::new("systemd-escape").args(escape).arg(ini)));
     let start = |unit: String| {
-        let mut verbs = ["enable", "restart"].into_iter();
+        let mut verbs = ["enable", if is_same { "start" } else { "restart" }].into_iter();
         verbs.try_for_each(|verb| {
             systemd::run(Command::new("systemctl").args([verb, unit.trim()])).map(drop)
         })?;

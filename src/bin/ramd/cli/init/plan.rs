@@ -57,19 +57,19 @@ impl Plan {
         let (join, source) = (source.clone().filter(|_| options.join.is_some()), source.as_ref());
         let mut cluster = match source {
             Some(join) => Cluster::read_with_configuration(&mut cluster::connect(join)?)?,
-            None => Cluster { name: options.cluster.clone(), ..Cluster::default() },
+            None => Cluster { name: options.cluster().to_owned(), ..Cluster::default() },
         };
         let system = source.map(|_| cluster.system_identifier);
         let method = server::method(&facts, system, || contents::find(&server))?;
         checks::server(&server, &facts, method, &cluster)?;
         if options.follow.is_some() {
-            if method != Method::Copy || cluster.name == options.cluster {
+            if method != Method::Copy || cluster.name == options.cluster() {
                 return Err(refused(
                     "a second site needs an empty database, and a name of its own",
                     "Set the name with --cluster.",
                 ));
             }
-            (cluster.name, cluster.members) = (options.cluster.clone(), Vec::new());
+            (cluster.name, cluster.members) = (options.cluster().to_owned(), Vec::new());
         }
         let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
         cluster.check_name(&name, &files::raft_address(&host))?;
@@ -80,7 +80,7 @@ impl Plan {
             name,
             host,
             copy_from: member.filter(|_| method == Method::Copy),
-            network: options.network.clone(),
+            network: options.network.as_deref().unwrap_or("samenet").to_owned(),
             cluster,
         };
         let mut warnings = String::new();
@@ -161,6 +161,11 @@ impl Plan {
     /// The changes of files except for pgraft.conf.
     fn changes(&self) -> Result<Vec<Change>, Failure> {
         files::changes(&self.node, &self.secrets, &self.server, &self.facts, self.method)
+    }
+
+    /// Whether the server has more than `initdb` creates.
+    pub fn has_data(&self) -> bool {
+        self.method != Method::Copy && !contents::find(&self.server).is_empty()
     }
 
     pub fn text(&self) -> Result<String, Failure> {

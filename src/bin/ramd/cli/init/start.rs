@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
@@ -16,15 +16,17 @@ use super::join_string::{JoinCode, JoinString};
 use super::secrets::{Secrets, read_password};
 use super::server::{Facts, Server};
 use super::service::{self, Ramd, init_command};
-use super::{access, cluster, files, refused, sql_failure, systemd};
+use super::{Options, access, cluster, files, refused, sql_failure, systemd};
 use crate::base::clock::unix_ms;
 use crate::base::history::History;
 use crate::base::join_codes::JoinCodes;
+use crate::base::lock::LockFile;
 use crate::base::secrets::read_secret;
 use crate::base::settings::Settings;
+use crate::base::state_file::StateFile;
 use crate::cli::change::ProgressLine;
 use crate::cli::client::Client;
-use crate::cli::{Connection, Exit, Failure, print};
+use crate::cli::{Connection, Failure, print};
 use crate::model::event::Kind;
 use crate::model::named_standbys::NamedStandbys;
 use crate::observe::sql::{first_value, literal};
@@ -52,6 +54,7 @@ const HAS_EXTENSION: &str = "\
     SELECT count(*) > 0 FROM pg_extension WHERE extname = 'pgraft' HAVING count(*) > 0 \
       OR current_setting('recovery_min_apply_delay')::interval > '1 min' \
       AND EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay')";
+const API_HINT: &str = "Set http_bind_address in ramd.conf, or run the command on another member.";
 const REMOVED_ID: &str = "SELECT node_id FROM pgraft_status() WHERE state = 'removed'";
 
 fn load() -> Result<(Settings, Config), Failure> {
@@ -108,13 +111,49 @@ pub fn check_cluster(code: &JoinCode, site: Option<&str>) -> Result<(), Failure>
     Ok(())
 }
 
+/// The options whose values this configured server does not have.
+pub fn not_applied(options: &Options) -> Result<Vec<&'static str>, Failure> {
+    let (settings, config) = load()?;
+    let differs = |given: &Option<String>, own: &str| given.as_ref().is_some_and(|it| it != own);
+    let host = config.advertise_address.as_ref().map_or("", Address::host);
+    let is_own = |data: &PathBuf| data.canonicalize().ok() == settings.data.canonicalize().ok();
+    // Joining servers get the rules of the cluster, so only the file knows the networks.
+    let lacks = |network: &String| {
+        let path = query(&settings.data, "SHOW hba_file").ok().flatten();
+        let rules = path.and_then(|path| std::fs::read(path).ok());
+        rules.is_some_and(|rules| {
+            let has = |rule: &str, word: &str| rule.split_whitespace().any(|it| it == word);
+            let is_ours = |rule: &str| has(rule, files::ROLE) && has(rule, network);
+            !String::from_utf8_lossy(&rules).lines().any(is_ours)
+        })
+    };
+    let all = [
+        ("--cluster", differs(&options.cluster, &config.cluster_id)),
+        ("--name", differs(&options.name, &config.node_name)),
+        ("--address", differs(&options.address, host)),
+        ("--network", options.network.as_ref().is_some_and(lacks)),
+        ("--data-directory", options.data_directory.as_ref().is_some_and(|it| !is_own(it))),
+    ];
+    Ok(all.into_iter().filter(|(_, differs)| *differs).map(|(option, _)| option).collect())
+}
+
+/// Whether [`run`] has nothing to do but to wait: ramd runs, and its server has been a member.
+pub fn is_complete() -> Result<bool, Failure> {
+    let (settings, _) = load()?;
+    Ok(LockFile::is_locked(&settings.state) && settings.data.join("pgraft.member").exists())
+}
+
+pub fn is_stopped_by_user() -> Result<bool, Failure> {
+    Ok(StateFile::open(&load()?.0.state).is_ok_and(|file| file.get().stopped_by_user))
+}
+
 /// Starts ramd, unless it runs. ramd then starts the server.
 pub fn ramd() -> Result<(), Failure> {
     Ramd::start(&load()?.0).map(drop)
 }
 
 /// `is_new`: this server has just joined a cluster.
-pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failure> {
+pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<(), Failure> {
     let (settings, config) = load()?;
     let data = settings.data.as_path();
     let mut progress = Progress::new(&settings, Ramd::start(&settings)?);
@@ -140,10 +179,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     if !systemd::is_running() {
         print(&format!("\n{}", service::instructions()?));
     }
-    if !is_new {
-        print(&invitation(&settings, &config)?);
-    }
-    Ok(Exit::Success)
+    Ok(())
 }
 
 /// Starts pgraft on a server that keeps its data.
@@ -364,20 +400,28 @@ fn check_listening(own: &Address) -> Result<(), Failure> {
     ))
 }
 
+/// Issues a code with which another machine joins through this one.
+pub fn join_code(is_for_witness: bool) -> Result<String, Failure> {
+    let (settings, config) = load()?;
+    let api = public_api(&settings)
+        .ok_or_else(|| refused("other machines cannot join through this one", API_HINT))?;
+    let (member, secret) = (own_address(&settings, &config)?, read_secret(&config)?);
+    let issue = || Ok(JoinCodes::of(&settings.state).issue(is_for_witness));
+    let key = access::as_owner_of(&settings.state, issue).map_err(|it| refused(it, ""))??;
+    Ok(JoinCode::new(member, api.port(), key, &secret).to_string())
+}
+
+fn public_api(settings: &Settings) -> Option<SocketAddr> {
+    settings.http().filter(|api| !api.ip().is_loopback())
+}
+
 /// The commands that add two servers, or a server and a witness, each with a new join code.
-fn invitation(settings: &Settings, config: &Config) -> Result<String, Failure> {
-    let Some(api) = settings.http().filter(|api| !api.ip().is_loopback()) else {
-        let hint = "Set http_bind_address in ramd.conf, or run the command on another member.";
-        return Ok(format!("\nOther machines cannot join through this one. {hint}\n"));
-    };
-    let (member, secret) = (own_address(settings, config)?, read_secret(config)?);
-    let code = |is_for_witness| {
-        let issue = || Ok(JoinCodes::of(&settings.state).issue(is_for_witness));
-        let key = access::as_owner_of(&settings.state, issue).map_err(|it| refused(it, ""))??;
-        Ok::<_, Failure>(JoinCode::new(member.clone(), api.port(), key, &secret))
-    };
+pub fn invitation() -> Result<String, Failure> {
+    if public_api(&load()?.0).is_none() {
+        return Ok(format!("\nOther machines cannot join through this one. {API_HINT}\n"));
+    }
     let (init, [first, second, witness]) =
-        (init_command(), [code(false)?, code(false)?, code(true)?]);
+        (init_command(), [join_code(false)?, join_code(false)?, join_code(true)?]);
     Ok(format!(
         "\nTo add servers, install pgraft there, and run one of these commands on each:\n\n  \
          {init} --join '{first}'\n  {init} --join '{second}'\n\n\
@@ -391,7 +435,6 @@ fn invitation(settings: &Settings, config: &Config) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::lock::LockFile;
 
     #[test]
     fn the_command_gives_up_although_each_failure_has_another_message() {

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -20,7 +21,7 @@ use super::join_string::JoinCode;
 use super::plan::name_and_host;
 use super::witness_service::{self, STATE_DIRECTORY, USER, Witness};
 use super::{access, checks, host, join_string, refused, systemd};
-use crate::cli::{Failure, print};
+use crate::cli::{Exit, Failure, output, print};
 use crate::model::join::{ForWitness, Step};
 
 const CONFIG_DIRECTORY: &str = "/etc/pgraft-witness";
@@ -46,12 +47,15 @@ pub struct Options {
     /// The host name or IP address at which the servers reach this machine.
     #[arg(long, value_name = "HOST", value_parser = host)]
     address: Option<String>,
+    /// Print one JSON document, also after an error.
+    #[arg(long)]
+    json: bool,
 }
 
 impl Setup {
-    pub fn run(&self) -> Result<(), String> {
+    pub fn run(&self) -> ExitCode {
         let Setup::Init(options) = self;
-        init(options).map_err(|failure| failure.to_string())
+        output::end("pgraft-witness", init(options).map(|()| Exit::Success))
     }
 }
 
@@ -71,6 +75,7 @@ fn init(options: &Options) -> Result<(), Failure> {
     witness_service::prepare(port, &user)?;
     if is_new {
         add(options, &found, &secret, &path, &user)?;
+        output::changed(true);
     }
     let config = Config::load(&path).map_err(|error| refused(&error, error.hint()))?;
     if config.security.token != Secret::new(&secret) {

@@ -7,11 +7,10 @@ use std::cmp::Ordering;
 use std::thread::sleep;
 
 use pgraft::repair::rolling::{Kind, RESTART_MS};
-use serde_json::json;
 
 use super::client::Client;
-use super::servers::{client_of, control, expect, find};
-use super::{Exit, Failure, How, change, pretty, print, show};
+use super::servers::{client_of, control, find};
+use super::{Exit, Failure, How, change, output, print, show};
 use crate::base::clock::unix_ms;
 use crate::inventory::logins::keeps_refusing;
 use crate::model::answer::DryRun;
@@ -147,7 +146,7 @@ impl Restart<'_> {
             return Ok(());
         }
         notice!("{}, whose pg_hba.conf has changed:", primary.name);
-        expect(control(self.how, &self.client, primary, Command::Reload)?)?;
+        control(self.how, &self.client, primary, Command::Reload)?;
         // The answers in the caches of the ramds are from before the reload.
         sleep(checks::INTERVAL);
         Ok(())
@@ -215,18 +214,14 @@ impl Restart<'_> {
         if how.mode.dry_run || !how.mode.yes {
             let would = change::dry_run(&client, &change)?.data::<DryRun>()?.would;
             if how.mode.dry_run {
-                let message = format!("this would {would}");
-                let as_json = how.connection.json;
-                print(&if as_json {
-                    pretty(json!({ "message": message }))
-                } else {
-                    message + "\n"
-                });
+                output::changed(true);
+                print(&format!("this would {would}\n"));
                 return Ok(Exit::Success);
             }
             change::confirm(&would)?;
         }
         change::execute_quietly(&client, &change)?;
+        output::changed(true);
         progress::follow(how, &client, cluster, id)
     }
 }

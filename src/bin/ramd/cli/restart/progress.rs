@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use pgraft::repair::rolling::{RESTART_MS, Restart};
 
 use crate::cli::client::Client;
-use crate::cli::{Exit, Failure, How, change, pretty, print, show};
+use crate::cli::{Exit, Failure, How, change, output, print, show};
 use crate::model::answer::LastRestart;
 use crate::model::change::{Change, RESTART_PATH};
 use crate::model::cluster::Cluster;
@@ -32,15 +32,20 @@ pub fn watch(how: &How) -> Result<Exit, Failure> {
 /// `pgraftctl restart --cancel`. It waits until the restart has ended.
 pub fn cancel(how: &How) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?.with_members()?;
+    if last(&client)?.is_none_or(|record| record.task().is_none()) {
+        return output::unchanged("no rolling restart is running");
+    }
     if how.mode.dry_run {
         return how.request_at(&client, Change::CancelRestart {});
     }
     let done = change::execute_quietly(&client, &Change::CancelRestart {})?;
+    output::changed(true);
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match last(&client) {
             Ok(Some(record)) if record.task().is_none() => {
-                print(&if how.connection.json { pretty(&record) } else { done + "\n" });
+                output::report(&record);
+                print(&(done + "\n"));
                 return Ok(Exit::Success);
             }
             _ if Instant::now() < deadline => sleep(POLL_INTERVAL),
@@ -61,7 +66,7 @@ pub fn follow(how: &How, client: &Client, cluster: &Cluster, id: u64) -> Result<
                     (serial, notice_at) = (record.serial, Some(Instant::now() + SILENCE));
                     shown.add(&record);
                 }
-                let Some(task) = record.task() else { return end(how, record) };
+                let Some(task) = record.task() else { return end(record) };
                 if notice_at.take_if(|at| Instant::now() >= *at).is_some() {
                     let problems = client.cluster().map(|now| now.problems).unwrap_or_default();
                     let lines = problems.iter().map(|it| format!("\n! {}", show::text(it)));
@@ -84,16 +89,11 @@ pub fn follow(how: &How, client: &Client, cluster: &Cluster, id: u64) -> Result<
     }
 }
 
-fn end(how: &How, record: Restart) -> Result<Exit, Failure> {
-    if how.connection.json {
-        print(&pretty(&record));
-    }
+fn end(record: Restart) -> Result<Exit, Failure> {
+    output::report(&record);
     let Some(failure) = record.failure else { return Ok(Exit::Success) };
     let exit = if failure.is_timeout { Exit::NoAnswer } else { Exit::Refused };
-    match how.connection.json {
-        true => Ok(exit),
-        false => Err(Failure::new(exit, show::text(&failure.message)).hint(failure.hint)),
-    }
+    Err(Failure::new(exit, show::text(&failure.message)).hint(failure.hint))
 }
 
 /// What has been printed.

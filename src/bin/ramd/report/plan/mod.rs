@@ -10,7 +10,7 @@ pub mod upgrade;
 
 pub use primary::runs_as_standby;
 
-use pgraft::cluster::settings::is_setting;
+use pgraft::cluster::settings::check_form;
 use pgraft::cluster::{
     Address, AdminRequest, Amendment, PgRole, Recovery, RoleChange, SettingChanges,
 };
@@ -330,7 +330,7 @@ fn acknowledge(status: &Status) -> Result<Plan, ApiError> {
         let executor = upgrade.map(|it| Executor::Upgrade(it.id, Event::BackedUp));
         let plan = executor.map(|it| Plan::new("stop asking for a new backup", it));
         return plan
-            .ok_or_else(|| ApiError::new(409, "refused", "there is no loss to acknowledge"));
+            .ok_or_else(|| ApiError::new(409, "already_done", "there is no loss to acknowledge"));
     };
     let losses = open.iter().map(|it| format!("{} ({})", iso8601(it.unix_ms), it.losses()));
     let text = format!("acknowledge the loss at {}", Vec::from_iter(losses).join(", and at "));
@@ -503,7 +503,7 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
     }
     match command {
         Command::Start if status.snapshot.server.is_stopping => {
-            return Err(ApiError::new(409, "already_running", "PostgreSQL is still shutting down")
+            return Err(ApiError::new(409, "stopping", "PostgreSQL is still shutting down")
                 .hint("Wait for its end, or restart it."));
         }
         Command::Start if status.snapshot.server.state != ServerState::Stopped => {
@@ -511,7 +511,10 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         }
         // After a crash, ramd would start the server again.
         Command::Stop if !status.snapshot.orders.stopped => {}
-        Command::Stop | Command::Reload => check_running(status)?,
+        Command::Stop => {
+            check_running(status).map_err(|it| ApiError { reason: "already_stopped", ..it })?
+        }
+        Command::Reload => check_running(status)?,
         Command::Reinit => {
             if let Some(page) = status.page.as_ref().ok().filter(|page| page.primary_id == own) {
                 let message = format!("{name} is {}", leading_role(page));
@@ -575,21 +578,23 @@ fn shortened(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
+/// Refuses changes that the Raft log cannot hold.
+pub fn check_settings(changes: &SettingChanges) -> Result<(), ApiError> {
+    let refused = |message| ApiError::new(412, "refused", message);
+    for (name, value) in changes {
+        let checked = check_form(&name.to_lowercase(), value.as_deref().unwrap_or_default());
+        checked.map_err(|why| refused(format!("cannot set {:?}: {why}", shortened(name))))?;
+    }
+    if changes.is_empty() { Err(refused("no setting is given".to_owned())) } else { Ok(()) }
+}
+
 /// The statement that makes these changes for one node or for all, or only checks them.
 pub fn settings_statement(
     node: Option<u32>,
     changes: &SettingChanges,
     dry_run: bool,
 ) -> Result<String, ApiError> {
-    let is_valid = |(name, value): (&String, &Option<String>)| {
-        is_setting(&name.to_lowercase(), value.as_deref().unwrap_or_default())
-    };
-    let invalid = changes.iter().find(|change| !is_valid(*change)).map(|(name, _)| shortened(name));
-    if changes.is_empty() || invalid.is_some() {
-        let name = invalid.map_or(String::new(), |name| format!(": {name:?}"));
-        let message = format!("settings need plain names, and values of one line{name}");
-        return Err(ApiError::new(412, "refused", message));
-    }
+    check_settings(changes)?;
     let names: Vec<String> = changes.keys().map(|name| literal(Some(name))).collect();
     let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
     let (names, values) = (names.join(", "), values.join(", "));

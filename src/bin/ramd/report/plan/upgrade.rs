@@ -81,7 +81,7 @@ pub fn plan(change: &Change, cluster: &Cluster, last: Option<&Upgrade>) -> Resul
         (Change::FinishUpgrade {}, _) if phase != Phase::Aborted => {
             refused("the new version does not accept writes", STATUS)
         }
-        _ => refused("no upgrade is running", ""),
+        _ => Err(ApiError::new(409, "already_ended", "no upgrade is running")),
     }
 }
 
@@ -91,6 +91,9 @@ fn begin(cluster: &Cluster, last: &Upgrade, mut next: Upgrade) -> Result<Plan, A
     let is_absolute = |dir: &String| dir.starts_with('/') && dir.len() <= 1000;
     if !next.bin_directory.as_ref().is_none_or(is_absolute) {
         return refused("the directory of the programs must have an absolute path", "");
+    } else if from == Some(next.to) && !last.phase.is_outage() {
+        let message = format!("the cluster has PostgreSQL {}", next.to);
+        return Err(ApiError::new(409, "already_upgraded", message));
     } else if !last.has_ended() && last.id != next.id {
         return refused(format!("the upgrade to PostgreSQL {} has not ended", last.to), STATUS);
     } else if cluster.site.is_some() {

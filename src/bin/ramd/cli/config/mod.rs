@@ -1,10 +1,14 @@
 //! `pgraftctl config`: the settings of the cluster (docs/operations/settings.md).
 
+mod apply;
+mod file;
+mod superuser;
+
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -18,12 +22,15 @@ use super::change::{confirm, dry_run, execute};
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, find};
 use super::show::text;
-use super::{Connection, Exit, Failure, How, pretty, print, restart, superuser};
+use super::{Connection, Exit, Failure, Force, How, output, print, restart, roles};
 use crate::act::config_copy::member::NO_EDITS;
+use crate::api::BODY_BYTES_MAX;
 use crate::base::clock::unix_ms;
 use crate::model::change::{Change, NodeName};
 use crate::model::member::{Member, Role, State};
 use crate::model::settings::{KEEPS_LIMIT, NodeSettings, Progress, lines};
+use crate::report::plan::check_settings;
+use file::{File, Part};
 
 /// How long the servers may need to write and load a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +40,8 @@ const NO_LOGIN: &str = "ramd cannot log in, so the values in force are unknown";
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Show the settings and where nodes differ. With --node: all that are in force there
+    /// Show the settings, rules and roles, and where nodes differ. With --node: all settings that
+    /// are in force there
     Show {
         /// The id or name of one node, instead of all.
         #[arg(long)]
@@ -41,10 +49,23 @@ pub enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Make the settings, rules and roles those of a file, as `config show` writes it
+    Apply {
+        /// What it lacks is removed. -: the standard input.
+        file: PathBuf,
+        #[command(flatten)]
+        force: Force,
+        #[command(flatten)]
+        how: How,
+    },
     /// Change settings of PostgreSQL or pgraft
     Set {
-        #[arg(required = true, value_name = "NAME=VALUE", value_parser = assignment)]
+        #[arg(required_unless_present = "file", value_name = "NAME=VALUE")]
+        #[arg(value_parser = assignment)]
         settings: Vec<(String, String)>,
+        /// Take a long or secret value from a file. Repeat the option for further ones.
+        #[arg(long, value_name = "NAME=FILE", value_parser = assignment)]
+        file: Vec<(String, String)>,
         #[command(flatten)]
         scope: Scope,
     },
@@ -81,9 +102,15 @@ type Answers = Vec<(Member, Result<NodeSettings, Failure>)>;
 pub fn run(command: &Command) -> Result<Exit, Failure> {
     match command {
         Command::Show { node, connection } => show(node.as_deref(), connection),
-        Command::Set { settings, scope } => {
-            let changes = settings.iter().cloned().map(|(name, value)| (name, Some(value)));
-            change(scope, &changes.collect())
+        Command::Apply { file, force, how } => apply::run(file, &how.with(*force)),
+        Command::Set { settings, file, scope } => {
+            let mut changes = SettingChanges::new();
+            for (name, path) in file {
+                let text = read_text(Path::new(path))?;
+                changes.insert(name.clone(), Some(text.trim_end_matches(['\r', '\n']).to_owned()));
+            }
+            changes.extend(settings.iter().cloned().map(|(name, value)| (name, Some(value))));
+            change(scope, &changes)
         }
         Command::Unset { names, scope } => {
             change(scope, &names.iter().map(|name| (name.clone(), None)).collect())
@@ -122,7 +149,7 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     if !pending.is_empty() {
         restart::all(how, Some(&pending), in_place)?;
     } else if left_out.is_empty() && failed.is_none() {
-        notice!("No restart is pending.");
+        print("No restart is pending.\n");
     }
     if let Some(message) = failed {
         let hint = "To try it again, repeat `pgraftctl config set` or `unset`, then this command.";
@@ -195,8 +222,37 @@ fn values(settings: &NodeSettings, node: Option<u32>) -> SettingValues {
     own.filter_map(|setting| Some((setting.name.clone(), setting.value.clone()?))).collect()
 }
 
+/// What the Raft log holds.
+fn present(client: &Client, answers: &Answers) -> Result<File, Failure> {
+    let settings = latest(answers).cloned().map_or_else(|| read(client), Ok)?;
+    let mut file = File([(Part::All, values(&settings, None))].into());
+    for (Member { id, name, roles, .. }, _) in answers {
+        file.0.insert(Part::Node(name.clone()), values(&settings, Some(*id)));
+        file.0.insert(Part::Roles(name.clone()), roles::lines(roles));
+    }
+    Ok(file)
+}
+
+/// The text of a file, or of the standard input for `-`.
+fn read_text(path: &Path) -> Result<String, Failure> {
+    let read = || {
+        let source: Box<dyn Read> = match path == Path::new("-") {
+            true => Box::new(std::io::stdin()),
+            false => Box::new(fs::File::open(path)?),
+        };
+        let mut bytes = Vec::new();
+        source.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+        if bytes.len() > BODY_BYTES_MAX {
+            return Err(std::io::Error::other(format!("it is longer than {BODY_BYTES_MAX} bytes")));
+        }
+        String::from_utf8(bytes).map_err(|_| std::io::Error::other("its encoding is not UTF-8"))
+    };
+    let unread = |error| Failure::new(Exit::Usage, format!("could not read {path:?}: {error}"));
+    Ok(read().map_err(unread)?.trim_start_matches('\u{feff}').to_owned())
+}
+
 /// In the syntax of `postgresql.conf`.
-fn file(values: &SettingValues) -> String {
+fn text_of(values: &SettingValues) -> String {
     values.iter().map(|(name, value)| postgresql_conf::line(name, value)).collect()
 }
 
@@ -233,37 +289,47 @@ fn show(node: Option<&str>, connection: &Connection) -> Result<Exit, Failure> {
     if let Some(node) = node {
         let own = json!(read(&client_of(&client, find(&client.cluster()?, node)?)?)?);
         let parts = ["postgresql", "pgraft", "ramd"].map(|part| lines(part, &own[part]));
-        print(&if connection.json { pretty(&own) } else { parts.join("\n") });
+        output::show(&own, &parts.join("\n"));
         return Ok(Exit::Success);
     }
     let answers = read_all(&client)?;
-    let settings = latest(&answers).cloned().map_or_else(|| read(&client), Ok)?;
-    if connection.json {
-        let nodes = answers.iter().map(|(member, node)| (&member.name, node.as_ref().ok()));
-        print(&pretty(BTreeMap::from_iter(nodes)));
-        return Ok(Exit::Success);
-    }
-    print(&format!("# all nodes\n{}", file(&values(&settings, None))));
-    for (member, _) in &answers {
-        let exceptions = values(&settings, Some(member.id));
-        if !exceptions.is_empty() {
-            print(&format!("# {}\n{}", text(&member.name), file(&exceptions)));
-        }
-    }
-    print(&remarks(&answers, |_| true));
+    let remarks = remarks(&answers, |_| true);
+    // At the end, they would be a part of the rules.
+    let comments = String::from_iter(remarks.lines().map(|line| format!("# {line}\n")));
+    let nodes = answers.iter().map(|(member, node)| (&member.name, node.as_ref().ok()));
+    let text = format!("{comments}# all nodes\n{}", present(&client, &answers)?.text());
+    output::show(BTreeMap::from_iter(nodes), &text);
     Ok(Exit::Success)
 }
 
 fn change(Scope { node, how }: &Scope, changes: &SettingChanges) -> Result<Exit, Failure> {
-    let exit = superuser::set_settings(how, node.as_deref(), changes).unwrap_or_else(|| {
-        let (node, settings) = (node.clone().map(NodeName), changes.clone());
-        how.request(Change::SetSettings { node, settings })
-    })?;
-    if !how.mode.dry_run && !how.connection.json {
-        let is_changed = |name: &str| changes.keys().any(|key| key.eq_ignore_ascii_case(name));
-        print(&remarks(&applied(&Client::new(&how.connection)?)?, is_changed));
+    check_settings(changes).map_err(|error| Failure::refused(error.message))?;
+    let client = Client::new(&how.connection)?.with_members()?;
+    let is_effective = !has(&client, node.as_deref(), changes).unwrap_or(false);
+    let request =
+        Change::SetSettings { node: node.clone().map(NodeName), settings: changes.clone() };
+    if let Some(outcome) = superuser::execute(how, &request, how.mode.dry_run) {
+        outcome?;
+        let names = Vec::from_iter(changes.keys().map(String::as_str)).join(", ");
+        let done = if how.mode.dry_run { "this would change" } else { "changed" };
+        let on = node.as_deref().unwrap_or("all nodes");
+        output::changed(is_effective);
+        print(&format!("{done} {names} on {on} as the superuser\n"));
+    } else {
+        how.request_known(&client, request, is_effective)?;
     }
-    Ok(exit)
+    if !how.mode.dry_run {
+        let is_changed = |name: &str| changes.keys().any(|key| key.eq_ignore_ascii_case(name));
+        print(&remarks(&applied(&client)?, is_changed));
+    }
+    Ok(Exit::Success)
+}
+
+/// Whether the Raft log has these values.
+fn has(client: &Client, node: Option<&str>, changes: &SettingChanges) -> Result<bool, Failure> {
+    let id = node.map(|node| Ok::<_, Failure>(find(&client.cluster()?, node)?.id)).transpose()?;
+    let now = values(&read(client)?, id);
+    Ok(changes.iter().all(|(name, value)| now.get(&name.to_lowercase()) == value.as_ref()))
 }
 
 /// Shows the plans of all servers, and then changes one after the other, the primary last. So files
@@ -276,11 +342,11 @@ fn copy(from: &str, Scope { node, how }: &Scope) -> Result<Exit, Failure> {
     let mut members = Vec::from_iter(cluster.members.iter().filter(|it| it.id != source));
     members.retain(|it| only.is_none_or(|only| only.id == it.id));
     members.sort_by_key(|it| it.is_primary());
-    let (running, down): (Vec<&Member>, Vec<_>) = members.into_iter().partition(|it| it.is_up());
+    // The files of a server may be the reason why it refuses logins.
+    let runs = |it: &&Member| it.is_up() || matches!(it.state, State::Rejecting | State::Hung);
+    let (running, down): (Vec<&Member>, Vec<_>) = members.into_iter().partition(runs);
     let request = Change::CopyConfig { from: NodeName(source.to_string()) };
-    let say = |text: &str| {
-        if how.connection.json { notice!("{text}") } else { _ = print(&format!("{text}\n")) }
-    };
+    let say = |text: &str| print(&format!("{text}\n"));
     let (mut differing, mut plans) = (Vec::new(), BTreeMap::new());
     for member in running {
         let own = client_of(&client, member)?;
@@ -289,6 +355,8 @@ fn copy(from: &str, Scope { node, how }: &Scope) -> Result<Exit, Failure> {
         differing.extend((!plan.ends_with(NO_EDITS)).then_some((&member.name, own)));
         plans.insert(&member.name, plan);
     }
+    output::report(json!({ "plans": plans }));
+    output::changed(how.mode.dry_run && !differing.is_empty());
     if !how.mode.dry_run && !differing.is_empty() {
         if !how.mode.yes {
             confirm("change these files, and reload the servers")?;
@@ -297,11 +365,9 @@ fn copy(from: &str, Scope { node, how }: &Scope) -> Result<Exit, Failure> {
             let on_node =
                 |it: Failure| Failure { message: format!("{name}: {}", it.message), ..it };
             say(&format!("{name}: {}", execute(&own, &request).map_err(on_node)?));
+            output::changed(true);
         }
         remarks(&applied(&client)?, |_| false).lines().for_each(say);
-    }
-    if how.connection.json {
-        print(&pretty(plans));
     }
     match &Vec::from_iter(down.iter().map(|it| it.describe_state()))[..] {
         [] => Ok(Exit::Success),
@@ -318,7 +384,8 @@ fn edit(scope: &Scope) -> Result<Exit, Failure> {
     let old = values(&read(&client)?, node.map(|member| member.id));
     let path =
         std::env::temp_dir().join(format!("pgraft-{}-{}.conf", std::process::id(), unix_ms()));
-    let edited = run_editor(&path, &file(&old)).map_err(|error| format!("could not edit: {error}"));
+    let edited =
+        run_editor(&path, &text_of(&old)).map_err(|error| format!("could not edit: {error}"));
     let kept = |failure: Failure| failure.and(&format!("Your text is in {}.", path.display()));
     let new = edited
         .and_then(|text| parse(&text))
