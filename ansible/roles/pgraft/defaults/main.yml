@@ -54,6 +54,8 @@ pgraft_pgbouncer_settings: {}
 
 # Options of pgBackRest, such as {repo1-path: /mnt/backup}. Any option turns on the WAL archive and
 # the backups. All servers must reach the same repository. Set pg1-port if it is not 5432.
+# Removing all options ends the backups. If the inventory has no settings, the archive goes on until
+# you run `pgraftctl config unset archive_mode archive_command restore_command`.
 pgraft_pgbackrest: {}
 pgraft_pgbackrest_stanza: main
 # The times of each type of backup (full, diff, incr), as systemd's OnCalendar takes them.

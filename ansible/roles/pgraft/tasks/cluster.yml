@@ -55,7 +55,7 @@
 - name: Check the result
   when:
     - inventory_hostname == pgraft_contact and not ansible_check_mode
-    - pgraft_restart | bool or pgraft_status.members | selectattr('pending_restart') | list == []
+    - pgraft_restart | bool or not pgraft_is_restart_pending
   block:
     - name: Make the first backup
       ansible.builtin.include_tasks: first_backup.yml

@@ -9,6 +9,8 @@
     owner: postgres
     group: postgres
     mode: "600"
+    # The former file may have the only copy of a key.
+    backup: true
   # The options may have the keys of a repository.
   no_log: true
   diff: false

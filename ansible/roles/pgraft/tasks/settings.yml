@@ -20,15 +20,21 @@
       pgraft.cluster.pgraftctl:
         command: [config, apply, "-"]
         stdin: "{{ lookup('template', 'cluster.conf.j2') }}"
+      register: pgraft_applied
       when: is_declared
 
     - name: Turn on the WAL archive, and keep all other settings
       pgraft.cluster.pgraftctl:
         command: >-
           {{ ['config', 'set'] + pgraft_archive_settings.items() | map('join', '=') | list }}
+      register: pgraft_archived
       when: pgraft_has_backups and not is_declared
 
+# The command fails while a member is down, so it then runs only if a restart may be needed.
 - name: Restart the servers whose settings need it
   pgraft.cluster.pgraftctl:
     command: [restart, --pending]
-  when: pgraft_restart | bool
+  when:
+    - pgraft_restart | bool
+    - pgraft_applied is changed or pgraft_archived is changed or pgraft_is_restart_pending
+      or pgraft_absent | length == 0

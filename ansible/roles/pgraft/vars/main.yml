@@ -31,6 +31,7 @@ pgraft_hosts: "{{ ansible_play_batch | map('extract', hostvars, 'pgraft_host') |
 pgraft_servers: "{{ pgraft_hosts | selectattr('kind', 'eq', 'server') | list }}"
 pgraft_node_names: >-
   {{ (pgraft_status.members + pgraft_status.witnesses) | map(attribute='name') | list }}
+pgraft_is_restart_pending: "{{ pgraft_status.members | map(attribute='pending_restart') is any }}"
 
 pgraft_node_options: >-
   {{ ['--name', pgraft_name] + (['--address', pgraft_address] if pgraft_address else []) }}
