@@ -271,3 +271,12 @@ allow_applications() {
     echo "host postgres,replication shop samenet scram-sha-256" |
         on "$1" tee -a /etc/postgresql/17/main/pg_hba.conf
 }
+
+# PostgreSQL 17.12 gives each column the option pg_attver, which 18.6 refuses, so pg_upgrade fails.
+# Until Debian has a later 18, this makes its pg_dump on dbN leave out the options of columns.
+allow_upgrade_from_17_12() {
+    local pg_dump=/usr/lib/postgresql/18/bin/pg_dump
+    [[ $(on "$1" "$pg_dump" --version) == *" 18."[0-6]" "* ]] || return 0
+    # Both expressions have the same length.
+    on "$1" sed -i "s/array_to_string(a\.attoptions,/array_to_string('{}'::text[],/" "$pg_dump"
+}
