@@ -36,6 +36,7 @@ mod headers {
             timeout("IDLE_IN_TRANSACTION_SESSION_TIMEOUT"),
             timeout("IDLE_SESSION_TIMEOUT"),
             lock("AUTO_FILE_LOCK", "AutoFile"),
+            lock("CONTROL_FILE_LOCK", "ControlFile"),
             lock("WAL_BUF_MAPPING_LOCK", "WALBufMapping"),
             lock("WAL_WRITE_LOCK", "WALWrite"),
             line("LOCK_FILE_LINE_PM_STATUS"),

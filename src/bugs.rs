@@ -121,6 +121,8 @@ bugs! {
     ChoiceWithoutMajority = "a primary is chosen without the answers of a majority",
     /// The standby lacks commits that it has confirmed.
     OlderCopyCounts = "a standby counts although an older copy has replaced its data",
+    /// With `remote_write`, the standby has confirmed commits that were only in its memory.
+    RebootedStandbyCounts = "a standby counts although its machine has lost unflushed WAL",
     /// A weaker rule is first in the log, and then in force.
     RuleNotWeakened = "commits wait for fewer standbys than the log says",
     /// The standbys that do not answer may be the ones with a commit.

@@ -36,6 +36,13 @@ pub fn unix_time_us() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64)
 }
 
+/// Identifies the present boot of the machine. If the kernel does not tell, each call is another.
+pub fn boot_id() -> u64 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let id = u128::from_str_radix(&text.trim().replace('-', ""), 16);
+    id.map_or_else(|_| unix_time_us() as u64, |id| id as u64)
+}
+
 /// Nanoseconds since 1970. Other clocks are compared with this one.
 #[inline]
 pub fn unix_time_ns() -> i64 {

@@ -53,5 +53,5 @@ pub use upgrade::{Opening, UpgradeEntry};
 pub use uuid::Uuid;
 pub use version::{UPGRADE_ADVICE, Version};
 pub use wal_position::{
-    DAMAGED_WAL, FOREIGN_TIMELINE, SWITCHES_MAX, Switch, WalPosition, WalPositions,
+    DAMAGED_WAL, FOREIGN_TIMELINE, SWITCHES_MAX, Switch, Unflushed, WalPosition, WalPositions,
 };

@@ -129,6 +129,9 @@ pub struct ServerReport {
     pub has_own_standbys: bool,
     /// On a primary, what a commit waits for, or would wait for if there were one.
     pub commit_wait: Option<CommitWait>,
+    /// On a primary, its timeline if sessions commit with `remote_write`. On a standby, that of its
+    /// [`super::Unflushed`]. Otherwise 0.
+    pub unflushed_timeline: u32,
 }
 
 impl ServerReport {
@@ -257,6 +260,8 @@ pub struct WalStatus {
     pub ready_slots: u32,
     /// [`ServerReport::backlog`] of a standby.
     pub backlog: Backlog,
+    /// Whether a reboot may have cost it commits that it has confirmed without a flush.
+    pub has_rebooted: bool,
 }
 
 impl WalStatus {

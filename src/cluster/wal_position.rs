@@ -56,6 +56,15 @@ pub struct WalPositions {
     pub is_incomplete: bool,
 }
 
+/// A standby's record that commits may rely on WAL which it has written, but not flushed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Unflushed {
+    /// The timeline of these commits; 0: there are none.
+    pub timeline: u32,
+    /// Identifies the boot of the machine in whose memory they may be.
+    pub boot: u64,
+}
+
 impl WalPosition {
     /// Whether this history has a timeline with the number of `other` that begins elsewhere.
     pub fn contradicts(&self, other: &WalPosition) -> bool {

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Address, Uuid, WalPositions};
-use crate::primary::Wait;
+use crate::cluster::{Address, Unflushed, Uuid, WalPositions};
+use crate::primary::{Transactions, Wait};
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{ConsensusStatus, Counter, Fence, FenceMode, Histogram, PeerCounters, View};
 use crate::storage::{Identity, StorageError};
@@ -60,6 +60,8 @@ pub trait Effects {
     /// Starts to store positions in the WAL in the background. `false`: the last ones are still
     /// being written.
     fn store_wal_positions(&mut self, positions: &WalPositions) -> bool;
+    /// Replaces the record of unflushed WAL, durably.
+    fn store_unflushed(&mut self, record: &Unflushed) -> Result<(), StorageError>;
 
     /// Connects to `address` and keeps it connected.
     fn dial(&mut self, address: &Address);
@@ -93,8 +95,8 @@ pub trait Effects {
     fn fence_mode(&self) -> FenceMode;
     /// The number of backends that have passed the fence and not ended their commit.
     fn commits_in_progress(&self) -> u32;
-    /// Whether new transactions of clients wait at their beginning, and no others run.
-    fn is_drained(&self) -> bool;
+    /// The transactions of the server's clients.
+    fn transactions(&self) -> Transactions;
     /// Whether a process of this server is in this wait.
     fn waits(&self, wait: Wait) -> bool;
     /// Whether the disks with the server's data have failed or hung since the last call.

@@ -38,10 +38,11 @@ use std::time::Duration;
 
 use crate::cluster::{
     Answer, Failure, FailureKind, NodeRequest, PgRole, ServerMessage, ServerReport, StateCopy,
-    Version, WalPositions, WalStatus, WalStatusRequest,
+    Unflushed, Version, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
+use crate::primary::Transactions;
 use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
 use crate::raft::{LogIndex, NodeId};
 use crate::security::Security;
@@ -99,8 +100,8 @@ pub struct Setup {
     pub stop_detector: &'static StopDetector,
     /// Whether a process of the server is in this wait.
     pub waits: fn(Wait) -> bool,
-    /// Whether new transactions of its clients wait, and no others run.
-    pub is_drained: fn() -> bool,
+    /// The transactions of its clients.
+    pub transactions: fn() -> Transactions,
     /// The end of its replay, and the timeline.
     pub replayed: fn() -> (u64, u32),
     /// What its backends share with the node for `pgraft.read`.
@@ -190,7 +191,7 @@ impl NodeHandle {
             local_answers,
             disks: disks.clone(),
             waits: setup.waits,
-            is_drained: setup.is_drained,
+            transactions: setup.transactions,
             replayed: setup.replayed,
             freshness: setup.freshness,
             storage,
@@ -235,6 +236,8 @@ impl NodeHandle {
             recovered,
             copy: setup.copy,
             wal_positions,
+            unflushed: Unflushed::load(&config.data_dir),
+            boot: crate::sys::boot_id(),
             config,
             pg_port,
             latest,

@@ -68,6 +68,10 @@ pub(super) struct WorkerArea {
     standbys_needed: AtomicU32,
     /// Until when `max_loss` lets commits do without them; 0 without that setting.
     loss_until_ns: AtomicU64,
+    /// [`crate::server::reconciler::SynchronousReplication::wants_writes`]
+    pub(super) wants_writes: AtomicBool,
+    /// [`crate::server::DesiredState::counts_writes`]
+    pub(super) counts_writes: AtomicBool,
     /// The number of commits that the brake holds.
     pub(super) braked: AtomicU32,
     /// [`crate::cluster::ServerReport::unawaited_lsn`]
@@ -256,8 +260,11 @@ impl WorkerArea {
     #[inline]
     pub(super) fn has_standbys(&self, lsn: u64, reached: Reached) -> bool {
         let needed = self.standbys_needed.load(Ordering::Relaxed) as usize;
-        needed == 0
-            || synchronous::positions(reached).filter(|position| *position >= lsn).count() >= needed
+        let have =
+            |reached| synchronous::positions(reached).filter(|it| *it >= lsn).count() >= needed;
+        // The flag is read last, because a standby may have been added meanwhile.
+        let counts = || reached != Reached::Written || self.counts_writes.load(Ordering::SeqCst);
+        needed == 0 || have(reached) && (counts() || have(Reached::Flushed))
     }
 
     /// Wakes the worker if it is running.

@@ -65,7 +65,7 @@ mod tests;
 
 pub use controller::{Action, Controller, Event};
 pub use decoding::Decoding;
-pub use drain::Admission;
+pub use drain::{Admission, LONG_MS, Transactions};
 pub use fence::{Fence, FenceInput, FenceMode, fence};
 pub use health::{Health, Wait};
 pub use observed::{NodeStatus, Observed, Settings};

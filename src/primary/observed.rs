@@ -57,8 +57,8 @@ pub struct Observed<'a> {
     pub fence_is_open: bool,
     /// Commits on this server that have passed the fence and are not complete.
     pub commits_in_progress: u32,
-    /// Whether new transactions wait on this server, and no others run.
-    pub is_drained: bool,
+    /// Those of this server's clients, during a switchover or a drain.
+    pub transactions: super::Transactions,
     /// Whether something keeps this node's server from its role.
     pub role_is_blocked: bool,
     /// Whether this node's server is known to have all commits that it has confirmed. Only then may

@@ -21,6 +21,7 @@ pub(super) const PATIENCE_NS: u64 = 500_000_000;
 /// The interval of the requests. A standby answers again by itself when its WAL receiver has ended,
 /// so further requests only replace lost ones.
 const REQUEST_EVERY_NS: u64 = 100_000_000;
+const REBOOTED: &str = "its machine has rebooted, and may have lost commits with remote_write";
 const HAD_NO_STANDBY: &str = "the lost primary had no synchronous standby";
 
 /// The replacement of a lost primary.
@@ -226,8 +227,9 @@ impl Search {
 
     /// For each server that answered, why it cannot be promoted.
     fn reasons(&self, state: &ClusterState) -> BTreeMap<NodeId, String> {
-        let reason = |status| match blocker(state, status) {
+        let reason = |status: &WalStatus| match blocker(state, status) {
             Some(why) => why,
+            None if status.has_rebooted => REBOOTED.to_owned(),
             None if shows_all_commits(state, status) => "can be promoted".to_owned(),
             None => "it has WAL that is not in the primary's history".to_owned(),
         };

@@ -95,6 +95,7 @@ impl LostPrimary<'_> {
         let counts = |s: &WalStatus| {
             blocker(state, s).is_none_or(|why| why == DAMAGED_WAL && is_intact_elsewhere(s))
                 && shows_all_commits(state, s)
+                && !s.has_rebooted
         };
         self.now.have_all_commits(|node| answers.get(&node).is_some_and(counts))
     }

@@ -11,7 +11,7 @@
 //!
 //! Before step 1, the next primary gets a few seconds to bring its copies of slots up to date.
 //! The switchover is cancelled if it would lose a slot that a later attempt can keep.
-//! Then it catches up with the WAL that exists (`catch_up`).
+//! Then long transactions end (`drain`), and it catches up with the WAL that exists (`catch_up`).
 //! If commits wait for more standbys than the next primary, the others pause only after step 2.
 
 use std::collections::BTreeMap;
@@ -77,6 +77,8 @@ enum Step {
     ReadingSlots { until_ns: Option<u64> },
     /// The next primary copies them, up to this `SlotReport::progress`. Commits go on.
     AwaitingSlots { progress: u64 },
+    /// Long transactions end. Commits go on.
+    AwaitingLong,
     /// The next primary catches up. Commits go on.
     Probing,
     /// The other standbys pause replication. Commits go on.
@@ -152,9 +154,7 @@ impl Switchover {
             let text = format!("failover slots are behind on node {}", self.to);
             actions.push(Action::Log(Level::Warn, text));
         }
-        self.step = Step::Probing;
-        self.catch_up = CatchUp::start(now.now_ns, self.until_ns + CATCH_UP_NS);
-        self.request_flush(now, actions);
+        self.step = Step::AwaitingLong;
         false
     }
 
@@ -296,11 +296,22 @@ impl Switchover {
         }
         // A slot may have been created meanwhile. While commits go on, there is time to copy it.
         match self.check_slots(now) {
-            Err(_) if matches!(self.step, Step::Probing) && now.now_ns < self.until_ns => {
+            Err(_)
+                if matches!(self.step, Step::AwaitingLong | Step::Probing)
+                    && now.now_ns < self.until_ns =>
+            {
                 self.step = Step::AwaitingSlots { progress: 0 };
                 return Ok(());
             }
             result => result?,
+        }
+        if matches!(self.step, Step::AwaitingLong) {
+            if !self.is_needed && !clients.await_long(now) {
+                return Ok(());
+            }
+            self.step = Step::Probing;
+            self.catch_up = CatchUp::start(now.now_ns, self.until_ns.max(now.now_ns) + CATCH_UP_NS);
+            self.request_flush(now, actions);
         }
         if matches!(self.step, Step::Probing) {
             self.probe(now, actions)?;
@@ -308,6 +319,7 @@ impl Switchover {
             return Err(match self.step {
                 Step::ReadingSlots { .. }
                 | Step::AwaitingSlots { .. }
+                | Step::AwaitingLong
                 | Step::PausingOthers
                 | Step::Draining
                 | Step::WaitingForCommits => "commits in progress did not end in time".to_owned(),

@@ -52,6 +52,8 @@ pub struct DesiredState {
     pub synchronous_standbys: Option<SynchronousStandbys>,
     /// With `synchronous_mode = auto`, the longest time that a commit may wait for a standby.
     pub auto_timeout_ms: Option<u32>,
+    /// Whether `remote_write` has its effect. Otherwise, such commits wait for a flush, too.
+    pub counts_writes: bool,
 }
 
 impl DesiredState {

@@ -6,7 +6,9 @@ use super::desired::{
 };
 use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
-use crate::cluster::{ClusterState, PgRole, Rule, SiteRole, Source, Step, WalStatusRequest};
+use crate::cluster::{
+    ClusterState, PgRole, Rule, ServerReport, SiteRole, Source, Step, Version, WalStatusRequest,
+};
 use crate::primary::{Decoding, Observed};
 use crate::raft::{LogIndex, NodeId, Term};
 
@@ -115,8 +117,10 @@ impl OwnServer {
             && now.primary().is_some_and(|primary| primary.node != now.node);
         let successor_is_promoted = may_be_deposed.then(|| now.cluster.is_promotion_complete());
         let auto_timeout_ms = now.settings.demand.is_auto.then_some(now.settings.stall_timeout_ms);
+        let counts_writes = self.counts_writes(now);
         let desired = &mut self.desired;
         let is_unchanged = synchronous_standbys.is_none()
+            && desired.counts_writes == counts_writes
             && desired.auto_timeout_ms == auto_timeout_ms
             // A server that had resigned pauses without a change of its role.
             && !ended.is_some_and(|pause| pause.stops_receiver)
@@ -156,7 +160,7 @@ impl OwnServer {
         desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_log).collect();
         desired.leads_site =
             now.cluster.site.follows() && now.primary().is_some_and(|named| named.node == now.node);
-        desired.auto_timeout_ms = auto_timeout_ms;
+        (desired.auto_timeout_ms, desired.counts_writes) = (auto_timeout_ms, counts_writes);
         if synchronous_standbys.is_some() {
             desired.synchronous_standbys = synchronous_standbys;
         }
@@ -272,6 +276,22 @@ impl OwnServer {
         let changes = u64::from(known.is_none() || !bugs::on(Bug::NamesOfOtherMode));
         let version = known.map_or(0, |known| known.version) + changes;
         Some(SynchronousStandbys { needed, standbys, loss_ms, version })
+    }
+
+    /// Whether each standby that confirms commits, or is about to, would notice its reboot.
+    fn counts_writes(&self, now: &Observed<'_>) -> bool {
+        let ServerReport { pg_role, unflushed_timeline: wanted, .. } = now.own_report();
+        if pg_role != Some(PgRole::Primary) || wanted == 0 || now.cluster.version < Version::V1_4 {
+            return false;
+        }
+        let confirms = |node: &NodeId| {
+            now.cluster.rule.as_ref().is_none_or(|it| it.standbys.contains(node))
+                || now.goal.as_ref().is_some_and(|it| it.standbys.contains(node))
+                || self.desired.synchronous_standbys.iter().any(|it| it.standbys.contains(node))
+        };
+        let mut standbys =
+            now.cluster.members.data_nodes().filter(|it| *it != now.node).filter(confirms);
+        standbys.all(|it| now.report_of(it).unflushed_timeline == wanted)
     }
 
     /// Whether this version of the synchronous standbys is the goal, and implies what the log says.

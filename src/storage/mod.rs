@@ -18,7 +18,7 @@
 //! | `segment.rs` | the format of a segment |
 //! | `snapshot.rs` | [`Snapshots`]: the snapshot file |
 //! | `disk.rs` | file operations; `testing.rs` has a disk in memory |
-//! | `wal_positions.rs` | the file `wal` |
+//! | `wal_positions.rs` `unflushed.rs` | the files `wal` and `unflushed` |
 //! | `sealed.rs` | the format of `identity`, `wal` and `pgraft.state` |
 //! | `identity.rs` `lock.rs` `location.rs` `owner.rs` | checks of the directory |
 //!
@@ -42,6 +42,7 @@ mod state_copy;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod unflushed;
 mod wal_positions;
 
 pub use disk::{Disk, FileDisk, discard_log, remove_file, replace_data_file, replace_file};

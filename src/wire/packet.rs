@@ -263,7 +263,7 @@ structs! {
         resigns_in, is_delayed, slots,
         other_generation, unawaited_lsn, stop_lsn,
         leaving, followers, backlog,
-        has_own_standbys since V1_4, commit_wait since V1_4,
+        has_own_standbys since V1_4, commit_wait since V1_4, unflushed_timeline since V1_4,
     };
     Backlog { ms, speed };
     WalPositions {
@@ -286,7 +286,7 @@ structs! {
     Demand { count, is_strict, spans_zones, loss_ms, is_auto since V1_4 };
     WalStatus {
         pg_role, position, system_identifier, receiving, replication_paused, unreplayed_bytes,
-        blocker: valid_name, primary_lsn, ready_slots, backlog,
+        blocker: valid_name, primary_lsn, ready_slots, backlog, has_rebooted since V1_4,
     };
 }
 

@@ -14,6 +14,7 @@ use super::context::{Context, command_of};
 use super::effects::Effects;
 use super::event::{Event, ToMain};
 use super::failover::abdication::{Abdication, rank_voters};
+use super::failover::unflushed::Record;
 use super::failover::{Failover, end_pause, server_messages};
 use super::failures::failure;
 use super::fresh_reads::FreshReads;
@@ -31,7 +32,7 @@ use super::store::writes::StoreWrites;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Answer, Applied, ClusterState, Command, Done, FailureKind, Found, NodeRequest, Primary,
-    Problems, Runner, ServerReport, StateCopy, Version, WalPositions,
+    Problems, Runner, ServerReport, StateCopy, Unflushed, Version, WalPositions,
 };
 use crate::config::Config;
 use crate::primary::Replacement;
@@ -97,6 +98,10 @@ pub struct Start<E> {
     pub copy: StateCopy,
     /// The positions in the WAL that it remembers.
     pub wal_positions: WalPositions,
+    /// Its record of unflushed WAL.
+    pub unflushed: Unflushed,
+    /// Identifies the present boot of the machine.
+    pub boot: u64,
     /// The port of this node's PostgreSQL server; 0 if it votes without one.
     pub pg_port: u16,
     /// The latest cluster version that this node supports.
@@ -175,6 +180,8 @@ impl<E: Effects> EventLoop<E> {
             recovered,
             copy,
             wal_positions,
+            unflushed,
+            boot,
             pg_port,
             latest,
             seed,
@@ -189,6 +196,7 @@ impl<E: Effects> EventLoop<E> {
         let recorded =
             recorded(&cluster, &recovered.entries, latest).map_err(StartError::Storage)?;
         let runner = Runner::of(pg_port, identity.system_identifier);
+        let unflushed = Record::new(unflushed, boot, fx.now_ns());
         // The number of this run makes its requests unique, so it has to be durable before the
         // first packet.
         identity.boots += 1;
@@ -257,7 +265,7 @@ impl<E: Effects> EventLoop<E> {
             reads: StoreReads::new(boots),
             fresh_reads: FreshReads::default(),
             snapshots: Snapshots::default(),
-            failover: Failover::new(wal_positions, named),
+            failover: Failover::new(wal_positions, unflushed, named),
             abdication: Abdication::default(),
             status: Status::default(),
             commit_times: CommitTimes::default(),

@@ -8,6 +8,7 @@ pub(super) mod known_wal;
 pub(super) mod lease;
 pub(super) mod mode;
 pub(super) mod server_messages;
+pub(super) mod unflushed;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use crate::cluster::{
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
     Action, Admission, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation,
-    Outcome, Pace, Replacement, Settings, Started, fence, missing_wal,
+    Outcome, Pace, Replacement, Settings, Started, Transactions, fence, missing_wal,
 };
 use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
@@ -56,6 +57,7 @@ pub struct Failover {
     controller: Controller,
     own_server: OwnServer,
     known_wal: KnownWal,
+    unflushed: unflushed::Record,
     health: Health,
     goal_finder: Goal,
     /// The standbys for which commits on this server should wait.
@@ -81,11 +83,16 @@ pub struct Failover {
 
 impl Failover {
     /// `named`: the last primary in the log.
-    pub(super) fn new(wal: WalPositions, named: Option<Primary>) -> Failover {
+    pub(super) fn new(
+        wal: WalPositions,
+        unflushed: unflushed::Record,
+        named: Option<Primary>,
+    ) -> Failover {
         Failover {
             controller: Controller::new(wal.epoch, wal.primary_lsn),
             own_server: OwnServer::default(),
             known_wal: KnownWal::new(wal),
+            unflushed,
             health: Health::new(named),
             observed_impairment: None,
             found_impairment: None,
@@ -323,7 +330,10 @@ impl Failover {
             lease_ends_ns,
             fence_is_open: self.shown.is_none_or(|(fence, _)| fence.mode == FenceMode::Open),
             commits_in_progress: cx.fx.commits_in_progress(),
-            is_drained: self.controller.is_polling() && cx.fx.is_drained(),
+            transactions: match self.controller.is_polling() {
+                true => cx.fx.transactions(),
+                false => Transactions::default(),
+            },
             role_is_blocked: self.own_server.blocker.is_final || self.lacks_confirmed_wal(cx),
             has_confirmed_wal: !cx.cluster.synchronous || self.known_wal.has_confirmed(),
             goal: self.goal.clone(),
@@ -427,7 +437,20 @@ impl Failover {
         self.observed_impairment = report.impairment;
         self.known_wal.hear_own(&report);
         let ServerReport { impairment, resigns_in, leaving, followers, .. } = cx.report;
-        self.set_report(cx, ServerReport { impairment, resigns_in, leaving, followers, ..report });
+        let mut own = ServerReport { impairment, resigns_in, leaving, followers, ..report };
+        let named = cx.cluster.primary.filter(|_| cx.cluster.applied == cx.raft.commit());
+        let is_heard = |node| cx.raft.leader() == Some(node) && !leader_is_silent(cx);
+        let primary = named.and_then(|named| match named.node == cx.identity.node {
+            true => Some(own),
+            false => cx.report_of(named.node).filter(|_| is_heard(named.node)),
+        });
+        self.unflushed.update(cx.fx.now_ns(), (&own, &primary.unwrap_or_default()), |record| {
+            cx.fx.store_unflushed(record).inspect_err(|error| log::debug!("{error}")).is_ok()
+        });
+        if own.pg_role != Some(PgRole::Primary) {
+            own.unflushed_timeline = self.unflushed.timeline();
+        }
+        self.set_report(cx, own);
         self.on_report(cx, cx.identity.node, report);
         self.remember_wal(cx);
     }
@@ -560,6 +583,9 @@ impl Failover {
         let report =
             ServerReport { pg_role: status.pg_role, timeline, record_lsn: lsn, ..cx.report };
         self.observe_own_wal(cx, &report);
+        // A server that was named has flushed its WAL before that.
+        let is_named = cx.cluster.primary.is_some_and(|it| it.node == cx.identity.node);
+        status.has_rebooted = self.unflushed.has_rebooted() && !is_named;
         if cx.cluster.synchronous
             && status.blocker.is_empty()
             && let Some(objection) = self.known_wal.objection(&cx.cluster, timeline)

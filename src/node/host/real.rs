@@ -13,11 +13,11 @@ use super::local::FIRST_TOKEN;
 use super::logger;
 use super::spawn::Threads;
 use super::wake::Waker;
-use crate::cluster::{Address, Answer, Ping, Uuid, WalPositions};
+use crate::cluster::{Address, Answer, Ping, Unflushed, Uuid, WalPositions};
 use crate::net::{Gate, Net, NetCounters, probe};
 use crate::node::effects::Effects;
 use crate::node::event::{Event, ToMain};
-use crate::primary::Wait;
+use crate::primary::{Transactions, Wait};
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Freshness, Histogram, Pages, PeerCounters,
@@ -94,8 +94,8 @@ pub struct Real {
     pub stop_check: StopCheck,
     /// Whether a process of the server is in this wait.
     pub waits: fn(Wait) -> bool,
-    /// See [`Effects::is_drained`].
-    pub is_drained: fn() -> bool,
+    /// See [`Effects::transactions`].
+    pub transactions: fn() -> Transactions,
     /// The state of the disks with the server's data.
     pub disks: Arc<Disks>,
     /// See [`Effects::replayed`].
@@ -258,6 +258,10 @@ impl Effects for Real {
         true
     }
 
+    fn store_unflushed(&mut self, record: &Unflushed) -> Result<(), StorageError> {
+        record.store(&self.data_dir)
+    }
+
     fn dial(&mut self, address: &Address) {
         self.net.dial(address);
     }
@@ -332,8 +336,8 @@ impl Effects for Real {
         self.pages.in_postgres.commits_in_progress()
     }
 
-    fn is_drained(&self) -> bool {
-        (self.is_drained)()
+    fn transactions(&self) -> Transactions {
+        (self.transactions)()
     }
 
     fn waits(&self, wait: Wait) -> bool {

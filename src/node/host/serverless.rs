@@ -53,7 +53,7 @@ impl Serverless {
             pages: Pages { in_postgres: page, sysv: None },
             stop_detector: &STOP_DETECTOR,
             waits: |_| false,
-            is_drained: || true,
+            transactions: Default::default,
             replayed: || (0, 0),
             freshness: None,
             main: MainQueue { sender, waker, answer_at_once: |_, _| true },

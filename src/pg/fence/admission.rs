@@ -18,7 +18,7 @@ use crate::pg::internals::symbols::{
 };
 use crate::pg::wait::{self, Check, Event};
 use crate::pg::{guc, read, sender, shared, wait_events};
-use crate::primary::Admission;
+use crate::primary::{Admission, LONG_MS, Transactions};
 use crate::shmem::Shared;
 use crate::sys;
 
@@ -37,10 +37,23 @@ const EXEMPT: u8 = 2;
 /// It is neither held nor ended until its `application_name` is known.
 const LOGGING_IN: u8 = 3;
 
-/// In shared memory, the state of each of the `max_connections` sessions.
-static STATES: AtomicPtr<AtomicU8> = AtomicPtr::new(ptr::null_mut());
+/// The microseconds from 1970 to 2000, where PostgreSQL's time begins.
+const EPOCH_US: i64 = 946_684_800_000_000;
+
+/// Each session writes to a cache line of its own.
+#[repr(C, align(64))]
+struct Entry {
+    state: AtomicU8,
+    /// The start of the message with which its last transaction began.
+    began: AtomicI64,
+}
+
+/// In shared memory, an entry for each of the `max_connections` sessions.
+static STATES: AtomicPtr<Entry> = AtomicPtr::new(ptr::null_mut());
 /// Whether the present transaction of this process has passed.
 static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
+/// Whether a long transaction of this process has ended since a switchover began.
+static IS_SLOW: AtomicBool = AtomicBool::new(false);
 /// The start of the client's message in which the last transaction ended; 0 during the login.
 static LAST_MESSAGE: AtomicI64 = AtomicI64::new(0);
 
@@ -58,24 +71,34 @@ pub(super) fn install() {
 /// The size of the states in shared memory.
 pub(in crate::pg) fn session_bytes() -> usize {
     // SAFETY: a setting that only a restart changes.
-    unsafe { pg_sys::MaxConnections as usize }
+    unsafe { pg_sys::MaxConnections as usize * size_of::<Entry>() }
 }
 
-/// Sets the place of the states, which has `session_bytes` and stays mapped.
+/// Sets the place of the states, which has `session_bytes`, begins a cache line and stays mapped.
 pub(in crate::pg) fn set_session_area(area: *mut u8) {
     STATES.store(area.cast(), Relaxed);
 }
 
-/// The state of the process with this number, if it serves a client. These come first.
-fn state(number: usize) -> Option<&'static AtomicU8> {
-    let states = STATES.load(Relaxed);
-    // SAFETY: see `set_session_area`; any byte is a valid atomic.
-    (!states.is_null() && number < session_bytes()).then(|| unsafe { &*states.add(number) })
+/// The entry of the process with this number, if it serves a client. These come first.
+fn entry(number: usize) -> Option<&'static Entry> {
+    let (states, count) = (STATES.load(Relaxed), session_bytes() / size_of::<Entry>());
+    // SAFETY: see `set_session_area`; any bytes are valid atomics.
+    (!states.is_null() && number < count).then(|| unsafe { &*states.add(number) })
+}
+
+fn own_entry() -> Option<&'static Entry> {
+    // SAFETY: set when the process starts; negative if it has no number.
+    entry(usize::try_from(unsafe { pg_sys::MyProcNumber }).ok()?)
 }
 
 fn own_state() -> Option<&'static AtomicU8> {
-    // SAFETY: set when the process starts; negative if it has no number.
-    state(usize::try_from(unsafe { pg_sys::MyProcNumber }).ok()?)
+    own_entry().map(|entry| &entry.state)
+}
+
+impl Entry {
+    fn age_ms(&self, unix_us: i64) -> u32 {
+        ((unix_us - EPOCH_US - self.began.load(Relaxed)) / 1000).clamp(0, u32::MAX.into()) as u32
+    }
 }
 
 pub(super) fn begin_session() {
@@ -112,6 +135,7 @@ pub(super) fn before_statement() {
         return;
     }
     IS_ADMITTED.store(true, Relaxed);
+    own_entry().inspect(|entry| entry.began.store(message_start(), Relaxed));
     let is_open = shared::get().is_none_or(|shared| shared.page().admission() == Admission::Open);
     // A procedure that has committed a part of its work must not be told to repeat it.
     if !is_open && message_start() != LAST_MESSAGE.load(Relaxed) {
@@ -158,6 +182,9 @@ pub(super) fn after_transaction(has_failed: bool) {
         after_login();
     }
     LAST_MESSAGE.store(message_start(), Relaxed);
+    let is_watched = shared::get().is_some_and(|it| it.page().admission() == Admission::HoldSlow);
+    let is_long = |entry: &Entry| entry.age_ms(sys::unix_time_us()) >= LONG_MS;
+    IS_SLOW.store(is_watched && own_entry().is_some_and(is_long), Relaxed);
     if let Some(state) = own_state().filter(|_| has_failed) {
         // The wait may have been canceled.
         let _ = state.compare_exchange(HELD, ORDINARY, SeqCst, SeqCst);
@@ -174,6 +201,8 @@ fn admission(shared: &Shared, state: &AtomicU8) -> Admission {
         Admission::Open => Admission::Open,
         _ if matches!(state.load(Relaxed), EXEMPT | LOGGING_IN) || !guc::fence() => Admission::Open,
         _ if !page.is_fresh(sys::now_boottime_ns()) => Admission::Open,
+        Admission::HoldSlow if IS_SLOW.load(Relaxed) => Admission::Hold,
+        Admission::HoldSlow => Admission::Open,
         admission => admission,
     }
 }
@@ -209,6 +238,7 @@ struct Session {
     /// Its wait event.
     event: u32,
     is_in_transaction: bool,
+    entry: &'static Entry,
 }
 
 impl Session {
@@ -221,22 +251,24 @@ impl Session {
 fn ordinary_sessions() -> impl Iterator<Item = Session> {
     // SAFETY: the entries stay in shared memory, and each number is read as one.
     wait_events::of_backends().filter_map(|(process, event)| unsafe {
-        let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
+        let entry = entry(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
         let database = (&raw const (*process).databaseId).read_volatile();
         // Before the authentication, the state is that of a former process.
         let has_logged_in = database != pg_sys::InvalidOid;
         let pid = (&raw const (*process).pid).read_volatile();
         let is_in_transaction = (&raw const (*process).vxid.lxid).read_volatile() != 0;
-        let session = Session { pid, event, is_in_transaction };
-        (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some(session)
+        let session = Session { pid, event, is_in_transaction, entry };
+        (has_logged_in && pid > 0 && entry.state.load(SeqCst) == ORDINARY).then_some(session)
     })
 }
 
-/// Whether new transactions wait, and no others run. A procedure also runs between two of its
-/// transactions.
-pub(in crate::pg) fn is_drained() -> bool {
-    shared::get().is_some_and(|shared| shared.page().admission() == Admission::Hold)
-        && ordinary_sessions().all(|it| it.is_idle())
+/// The transactions of clients. A procedure also runs between two of its transactions.
+pub(in crate::pg) fn transactions() -> Transactions {
+    let are_held = shared::get().is_some_and(|it| it.page().admission() == Admission::Hold);
+    let unix_us = sys::unix_time_us();
+    let ages = ordinary_sessions().filter(|it| !it.is_idle()).map(|it| it.entry.age_ms(unix_us));
+    let span = |(youngest, oldest): (u32, u32), (age, _)| (youngest.min(age), oldest.max(age));
+    Transactions { are_held, ages_ms: ages.map(|age| (age, age)).reduce(span) }
 }
 
 /// The processes of the sessions that have no transaction, and are neither held nor exempt.

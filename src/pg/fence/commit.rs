@@ -53,13 +53,13 @@ pub(super) fn pass(from_ns: u64, until_ns: u64) {
     FROM_NS.store(from_ns, Ordering::Relaxed);
     UNTIL_NS.store(until_ns, Ordering::Relaxed);
     lost_lease::watch();
-    standbys::skip_own_wait();
+    standbys::adjust_own_wait();
 }
 
 /// Records that the commit passes because `pgraft.fence` is off.
 pub(super) fn pass_without_fence() {
     FROM_NS.store(FENCE_OFF, Ordering::Relaxed);
-    standbys::skip_own_wait();
+    standbys::adjust_own_wait();
 }
 
 /// Whether this process executes such a commit, or one on a server that has no fence.

@@ -56,7 +56,7 @@ mod template_copy;
 mod utility;
 
 pub(super) use admission::{
-    exempt_session, idle_sessions, is_drained, session_bytes, set_session_area,
+    exempt_session, idle_sessions, session_bytes, set_session_area, transactions,
 };
 pub(super) use blockers::Blockers;
 pub(super) use label::{Label, allow_start, before_backup};

@@ -38,7 +38,7 @@ pub(super) enum Record {
     Prepare,
 }
 
-/// `synchronous_commit` while `skip_own_wait` has replaced it; otherwise negative.
+/// `synchronous_commit` while `adjust_own_wait` has replaced it; otherwise negative.
 static REPLACED: AtomicI32 = AtomicI32::new(-1);
 
 /// Whether this commit waits for no standby. An exiting process drops its temporary tables; no
@@ -54,30 +54,44 @@ fn is_exempt() -> bool {
 }
 
 /// Keeps PostgreSQL from waiting for the commit that begins, with `max_loss` or if it is exempt.
+/// Until the writes of standbys count, it has PostgreSQL wait for their flushes.
 #[inline]
-pub(super) fn skip_own_wait() {
-    let may_be_lost = shared::worker_area().allows_loss()
-        && matches!(requested(Record::Commit), Some(Reached::Written | Reached::Flushed));
-    if may_be_lost || is_exempt() {
-        // SAFETY: a variable of this process. Nothing changes a setting before the commit ends.
-        unsafe {
-            REPLACED.store(pg_sys::synchronous_commit, Ordering::Relaxed);
-            pg_sys::synchronous_commit =
-                pg_sys::SyncCommitLevel::SYNCHRONOUS_COMMIT_LOCAL_FLUSH as i32;
-        }
+pub(super) fn adjust_own_wait() {
+    use pg_sys::SyncCommitLevel::{
+        SYNCHRONOUS_COMMIT_LOCAL_FLUSH, SYNCHRONOUS_COMMIT_REMOTE_FLUSH,
+    };
+    let (area, reached) = (shared::worker_area(), requested(Record::Commit));
+    let may_be_lost =
+        area.allows_loss() && matches!(reached, Some(Reached::Written | Reached::Flushed));
+    let level = if may_be_lost || is_exempt() {
+        SYNCHRONOUS_COMMIT_LOCAL_FLUSH
+    } else if reached == Some(Reached::Written)
+        && !area.counts_writes.load(Ordering::Relaxed)
+        && area.needs_standbys()
+    {
+        area.wants_writes.store(true, Ordering::Relaxed);
+        SYNCHRONOUS_COMMIT_REMOTE_FLUSH
+    } else {
+        return;
+    };
+    // SAFETY: a variable of this process. Nothing changes a setting before the commit ends.
+    unsafe {
+        REPLACED.store(pg_sys::synchronous_commit, Ordering::Relaxed);
+        pg_sys::synchronous_commit = level as i32;
     }
 }
 
-/// Undoes that, and returns whether it was done.
+/// Undoes that, and returns whether PostgreSQL was kept from waiting.
 #[inline]
 pub(super) fn restore_own_wait() -> bool {
     let level = REPLACED.load(Ordering::Relaxed);
-    if level >= 0 {
+    level >= 0 && {
         REPLACED.store(-1, Ordering::Relaxed);
+        let has_skipped = synchronous::is_waived();
         // SAFETY: as above.
         unsafe { pg_sys::synchronous_commit = level };
+        has_skipped
     }
-    level >= 0
 }
 
 /// Waits until enough standbys have the record. Also returns if another node may lead, or if the

@@ -2,6 +2,7 @@
 //!
 //! - `wal_segment`, `timelines` — the files of segments, and the timeline history files
 //! - `wal_on_disk`, `wal_reader` — the WAL that a standby has not replayed
+//! - `ahead` — creates segments before they are needed
 //! - `receiver` — the state of the WAL receiver
 //! - `damage` — received WAL that a standby cannot read
 //! - `drill` — the WAL of a drill
@@ -10,6 +11,7 @@
 //! - `superseded` — keeps a former primary from archiving WAL after the fork
 //! - `timeline_end` — supplies the segment in which a timeline ends
 
+pub(super) mod ahead;
 pub(super) mod damage;
 pub(super) mod drill;
 pub(super) mod first_segment;

@@ -56,6 +56,7 @@ use crate::storage::Claim;
 use crate::sys;
 
 use super::fence::{Blockers, Stranding};
+use super::wal::ahead::Ahead;
 use super::{facts, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
@@ -182,6 +183,7 @@ struct Worker {
     idle_sessions: IdleSessions,
     stranding: Stranding,
     blockers: Blockers,
+    segments: Ahead,
     archive: super::internals::archive_gate::Informer,
     copy_search: super::recovery::database_copy::Follower,
     /// The HTTP server for metrics.
@@ -229,6 +231,7 @@ impl Worker {
             idle_sessions: IdleSessions::default(),
             stranding: Stranding::default(),
             blockers: Blockers::default(),
+            segments: Ahead::default(),
             archive: Default::default(),
             copy_search: Default::default(),
             endpoint: Endpoint::new(shared.page()),
@@ -270,6 +273,9 @@ impl Worker {
         self.idle_sessions.end_some();
         self.stranding.run();
         self.blockers.run();
+        if self.runtime.is_some() {
+            self.segments.run();
+        }
         self.keep_endpoint();
         self.warn_of_expiry();
         !self.broken
@@ -369,6 +375,7 @@ impl Worker {
             self.idle_sessions.due_ns(),
             self.stranding.due_ns(),
             self.blockers.due_ns(),
+            self.segments.due_ns().filter(|_| self.runtime.is_some()),
             self.archive.due_ns(),
             self.copy_search.due_ns(),
             self.endpoint.due_ns(),

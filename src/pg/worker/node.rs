@@ -129,7 +129,7 @@ impl Worker {
             stop_detector: &shared::worker_area().stop_detector,
             main: self.queue.clone(),
             waits: wait_events::waits,
-            is_drained: crate::pg::fence::is_drained,
+            transactions: crate::pg::fence::transactions,
             replayed: facts::replayed,
             freshness: Some(&shared::worker_area().freshness),
             security,

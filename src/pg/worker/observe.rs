@@ -64,6 +64,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
             unawaited_lsn: shared::worker_area().unawaited_lsn.load(Ordering::Relaxed),
             is_waived: synchronous::is_waived(),
             allows_loss: shared::worker_area().allows_loss(),
+            wants_writes: shared::worker_area().wants_writes.load(Ordering::Relaxed),
             quorum: synchronous::quorum(),
         },
         settings: settings(config),

@@ -1,6 +1,7 @@
 //! Carries out the reconciler's plans on this node's PostgreSQL server.
 
 use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
 
 use pgrx::pg_sys;
 
@@ -59,6 +60,7 @@ impl Reconciliation {
         if self.reconciler.desired_state().is_none_or(|known| known.settings != desired.settings) {
             self.files_due_ns = 0;
         }
+        shared::worker_area().counts_writes.store(desired.counts_writes, SeqCst);
         self.reconciler.set_desired_state(desired);
         self.due_ns = 0;
     }

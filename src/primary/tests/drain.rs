@@ -1,7 +1,7 @@
 //! The clients of node 1, which is about to leave.
 
 use super::*;
-use crate::primary::Admission::{self, End, Hold, Open};
+use crate::primary::Admission::{self, End, Hold, HoldSlow, Open};
 
 /// A switchover to node 2 that has paused node 3. Followers watch these nodes.
 fn switching(watched: &[u32]) -> Cluster {
@@ -29,15 +29,15 @@ fn after(cluster: &mut Cluster, ms: u64) -> (Admission, bool, bool) {
 #[test]
 fn followers_pause_first_and_the_fence_closes_last() {
     let mut cluster = switching(&[1, 3]);
-    assert_eq!(after(&mut cluster, 1), (Open, true, false));
+    assert_eq!(after(&mut cluster, 1), (HoldSlow, true, false));
     let (_, announcement) = cluster.controller.clients();
     set_followers(&mut cluster, 1, announcement);
     set_followers(&mut cluster, 3, announcement - 2);
-    assert_eq!(after(&mut cluster, 1), (Open, true, false), "an earlier pause does not count");
+    assert_eq!(after(&mut cluster, 100), (Open, true, false), "an earlier pause does not count");
     set_followers(&mut cluster, 3, announcement);
     assert_eq!(after(&mut cluster, 1), (Hold, true, false));
     assert_eq!(after(&mut cluster, 500), (Hold, true, false));
-    cluster.step_with(Event::Observed, |now| now.is_drained = true);
+    cluster.step_with(Event::Observed, |now| now.transactions.are_held = true);
     assert!(cluster.controller.holds_commits());
 }
 
@@ -48,6 +48,28 @@ fn neither_a_follower_nor_a_transaction_holds_a_switchover_for_long() {
     assert_eq!(after(&mut cluster, 999), (Open, true, false));
     assert_eq!(after(&mut cluster, 1), (Hold, true, false));
     assert_eq!(after(&mut cluster, 1000), (Hold, true, true));
+}
+
+#[test]
+fn only_slow_sessions_wait_for_a_long_transaction_and_it_gets_its_time_once() {
+    for ends in [true, false] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.settings.drain_ms = 1000;
+        cluster.after(0);
+        cluster.transactions.ages_ms = Some((0, 20));
+        cluster.switch_over(2);
+        assert_eq!(after(&mut cluster, 0), (HoldSlow, false, false));
+        cluster.transactions.ages_ms = Some((0, 920));
+        assert_eq!(after(&mut cluster, 900), (HoldSlow, false, false));
+        cluster.transactions.ages_ms = Some((5, if ends { 5 } else { 1020 }));
+        let pause = cluster.after(if ends { 0 } else { 100 });
+        cluster.answer(&pause, 3, 100);
+        cluster.transactions.are_held = true;
+        cluster.after(0);
+        assert_eq!(after(&mut cluster, 1), (Hold, true, false), "a short transaction runs");
+        cluster.transactions.ages_ms = (!ends).then_some((1021, 1021));
+        assert_eq!(after(&mut cluster, 0), (Hold, true, true));
+    }
 }
 
 #[test]

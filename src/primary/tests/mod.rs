@@ -41,6 +41,7 @@ struct Cluster {
     leads: bool,
     leader_is_silent: bool,
     lease_starts_ns: u64,
+    transactions: super::Transactions,
     controller: Controller,
 }
 
@@ -102,6 +103,7 @@ impl Cluster {
             leads: true,
             leader_is_silent: false,
             lease_starts_ns: 0,
+            transactions: Default::default(),
             controller: Controller::default(),
         };
         let members = (1..=3).map(member).collect();
@@ -152,7 +154,7 @@ impl Cluster {
             lease_ends_ns: u64::MAX,
             fence_is_open: false,
             commits_in_progress: 0,
-            is_drained: false,
+            transactions: self.transactions,
             role_is_blocked: false,
             has_confirmed_wal: true,
             goal: None,

@@ -307,6 +307,7 @@ impl Reconciler {
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
             commit_wait: self.commit_wait,
+            unflushed_timeline: if server.synchronous.wants_writes { report.timeline } else { 0 },
             has_own_standbys: has_own_standbys(&server.settings),
             slots: self.synchronization.current(slots, server),
             ..report

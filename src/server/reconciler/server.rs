@@ -159,6 +159,8 @@ pub struct SynchronousReplication {
     pub is_waived: bool,
     /// The last [`super::Action::AllowLoss`] had a time.
     pub allows_loss: bool,
+    /// A session has committed with `remote_write` since the server has started.
+    pub wants_writes: bool,
     /// `None` if `synchronous_standby_names` is empty.
     pub quorum: Option<super::Quorum>,
 }

@@ -52,6 +52,11 @@ impl Namespace {
         })
     }
 
+    /// Runs a program of iproute2 in this namespace. Spaces separate the arguments.
+    pub fn run(&self, program: &str, arguments: &str) -> Result<()> {
+        ip(&[], &format!("netns exec {} {program} {arguments}\n", self.0))
+    }
+
     /// Runs commands of `ip` in this namespace, one in each line.
     fn ip(&self, commands: &str) -> Result<()> {
         ip(&["-n", &self.0], commands)

@@ -47,6 +47,13 @@ impl Cluster {
         self.preload("clock_pause.c", "PGRAFT_PAUSE_CONTROL", Node::pause_control)
     }
 
+    /// Lets each flush take a millisecond longer. Call it before the servers start.
+    pub fn prepare_slow_flushes(&mut self) -> Result<()> {
+        let library = self.build_preload("slow_flush.c")?;
+        self.nodes_mut().iter_mut().for_each(|node| node.add_preload(&library));
+        Ok(())
+    }
+
     /// Makes every node preload a library, also several. `variable` names the file that controls
     /// the library.
     pub(crate) fn preload(

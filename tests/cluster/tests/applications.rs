@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::application::{during, through};
-use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, await_value, equal, expect};
+use pgraft_cluster::check::{
+    REPAIRED, SOON, await_log, await_process, await_value, equal, expect, pause_sender,
+};
 use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Pgbouncer, Result, Session};
 use pgraft_cluster::{repetitions, wait_for, with};
 use rustix::process::Signal;
@@ -27,6 +29,28 @@ fn switch_over(cluster: &Cluster) -> Result<()> {
     cluster.node(1).await_healthy_cluster()
 }
 
+/// Runs `begin` after a switchover to node 2 has waited for long transactions, and before it holds
+/// the clients. So the transactions that begin there keep it from going on.
+fn switch_over_after<T>(
+    cluster: &Cluster,
+    admin: &mut Session,
+    begin: impl FnOnce() -> Result<T>,
+    end: impl FnOnce(T) -> Result<()>,
+) -> Result<()> {
+    let sender = pause_sender(cluster.node(1), 2)?;
+    scope(|threads| {
+        let switchover = threads.spawn(|| admin.run("SELECT pgraft_transfer_leadership(2)"));
+        let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgraftCommand'";
+        let begun = await_value(cluster.node(1), waits, "1").and_then(|()| {
+            sleep(Duration::from_millis(400));
+            begin()
+        });
+        sender.resume();
+        end(begun?)?;
+        Ok(switchover.join().expect("a thread")?)
+    })
+}
+
 #[test]
 fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
     with(formed("drain", PATIENT, false), |cluster| {
@@ -37,25 +61,28 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
         let _more = (0..20).map(|_| old.application()).collect::<Result<Vec<_>>>()?;
         cluster.await_streaming(1, REPAIRED)?;
         coordinator.run(&format!("BEGIN; {INSERT}; PREPARE TRANSACTION 'p'"))?;
-        running.run(&format!("BEGIN; {INSERT}"))?;
-        // Without it, the switchover could go on between two transactions of the others.
         let mut last = old.application()?;
-        last.run("BEGIN")?;
-        scope(|threads| {
-            let switchover = threads.spawn(|| admin.run("SELECT pgraft_transfer_leadership(2)"));
-            // Pools check their connections by an empty query.
-            let late = [(&mut late, "SELECT 1"), (&mut pool, "")].map(|(session, sql)| {
-                threads.spawn(|| wait_for("it is refused", SOON, || Ok(session.run(sql).err())))
-            });
-            let waits = "SELECT pg_stat_clear_snapshot(); \
+        let begin = || {
+            running.run(&format!("BEGIN; {INSERT}"))?;
+            // Without it, the switchover could go on between two transactions of the others.
+            last.run("BEGIN")?;
+            Ok((running, last))
+        };
+        switch_over_after(cluster, &mut admin, begin, |(mut running, mut last)| {
+            scope(|threads| {
+                // Pools check their connections by an empty query.
+                let late = [(&mut late, "SELECT 1"), (&mut pool, "")].map(|(session, sql)| {
+                    threads.spawn(|| wait_for("it is refused", SOON, || Ok(session.run(sql).err())))
+                });
+                let waits = "SELECT pg_stat_clear_snapshot(); \
                          SELECT FROM pg_stat_activity WHERE wait_event = 'PgraftDrain'";
-            wait_for("both wait", SOON, || Ok((running.rows(waits)?.len() > 2).then_some(())))?;
-            coordinator.run("COMMIT PREPARED 'p'")?;
-            // What a client has sent at once is not held in its middle.
-            running.run(&format!("COMMIT; {INSERT}"))?;
-            last.run("COMMIT")?;
-            switchover.join().expect("a thread")?;
-            late.into_iter().try_for_each(|late| late.join().expect("a thread").map(drop))
+                wait_for("both wait", SOON, || Ok((running.rows(waits)?.len() > 2).then_some(())))?;
+                coordinator.run("COMMIT PREPARED 'p'")?;
+                // What a client has sent at once is not held in its middle.
+                running.run(&format!("COMMIT; {INSERT}"))?;
+                last.run("COMMIT")?;
+                late.into_iter().try_for_each(|late| late.join().expect("a thread").map(drop))
+            })
         })?;
         // The driver may report only the end of the connection.
         await_log(old, "FATAL:  terminating connection because node 2 is the primary")?;
@@ -93,7 +120,10 @@ fn the_plan_names_long_transactions_and_watch_reports_the_switchover() {
         let mut long = old.application()?;
         long.run(&format!("SET application_name = report; BEGIN; {INSERT}"))?;
         other.await_output(&["switchover", "--dry-run"], "application \"report\"")?;
-        other.change(&["switchover", "--to", "2", "--yes"])?;
+        long.run("ROLLBACK")?;
+        // This keeps the switchover announced for a second.
+        let begin = || Ok(long.run(&format!("BEGIN; {INSERT}"))?);
+        switch_over_after(cluster, &mut old.session()?, begin, Ok)?;
         equal(
             Vec::from_iter(events.take(2)).join(", "),
             "leaving node1, ready node2".into(),
@@ -312,9 +342,11 @@ fn haproxy_keeps_its_clients_while_ramd_restarts_and_holds_new_ones_in_a_failove
         })?;
         equal(noticed.errors, Vec::new(), "errors while ramd restarts")?;
         // This transaction gives HAProxy time for a check, also on a busy machine.
-        let mut long = cluster.node(1).application()?;
-        long.run("BEGIN")?;
-        let noticed = during(&through(proxy.port), || switch_over(cluster))?;
+        let (mut long, mut admin) = (cluster.node(1).application()?, cluster.node(1).session()?);
+        let noticed = during(&through(proxy.port), || {
+            switch_over_after(cluster, &mut admin, || Ok(long.run("BEGIN")?), Ok)?;
+            cluster.node(1).await_healthy_cluster()
+        })?;
         let is_harmless = noticed.most_of_one == 1 && noticed.refusals + noticed.had_begun == 0;
         expect(is_harmless, || format!("{noticed:?}"))?;
         let (old, began) = (cluster.await_primary(SOON)?, Instant::now());

@@ -79,6 +79,7 @@ mod sites;
 mod slots;
 mod snapshots;
 mod soak;
+mod speed;
 mod sql;
 mod starts;
 mod steady;

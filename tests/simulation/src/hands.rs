@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pgraft::cluster::{Address, Answer, Uuid, Version, WalPositions};
+use pgraft::cluster::{Address, Answer, Unflushed, Uuid, Version, WalPositions};
 use pgraft::net::Gate;
 use pgraft::node::effects::Effects;
 use pgraft::node::{ToMain, Wait};
+use pgraft::primary::Transactions;
 use pgraft::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta, Term};
 use pgraft::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Histogram, PeerCounters, RaftRole, View,
@@ -67,6 +68,8 @@ pub enum Deed {
     Identity(Box<Identity>),
     /// The positions in the WAL were stored.
     WalPositions(WalPositions),
+    /// The record of unflushed WAL was replaced.
+    Unflushed(Unflushed),
     /// The node connects to an address.
     Dial(Address),
     /// The node disconnects from an address.
@@ -359,6 +362,11 @@ impl Effects for Hands {
         true
     }
 
+    fn store_unflushed(&mut self, record: &Unflushed) -> Result<(), StorageError> {
+        self.act(Deed::Unflushed(*record));
+        Ok(())
+    }
+
     fn dial(&mut self, address: &Address) {
         self.act(Deed::Dial(address.clone()));
     }
@@ -434,8 +442,8 @@ impl Effects for Hands {
     }
 
     // A simulated transaction consists of its commit, for which a switchover waits anyway.
-    fn is_drained(&self) -> bool {
-        true
+    fn transactions(&self) -> Transactions {
+        Transactions { are_held: true, ages_ms: None }
     }
 
     fn waits(&self, wait: Wait) -> bool {

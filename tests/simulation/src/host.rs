@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use pgraft::backoff::Backoff;
-use pgraft::cluster::{Address, Runner, StateCopy, Uuid, Version, WalPositions};
+use pgraft::cluster::{Address, Runner, StateCopy, Unflushed, Uuid, Version, WalPositions};
 use pgraft::config::Config;
 use pgraft::net::Gate;
 use pgraft::node::Event;
@@ -42,6 +42,12 @@ pub struct Host {
     pub identity: Identity,
     /// The stored positions in the WAL.
     pub wal_positions: WalPositions,
+    /// The file `unflushed`.
+    pub unflushed: Unflushed,
+    /// How often the machine has lost its power.
+    pub power_cuts: u64,
+    /// How much WAL the standby had written before a power cut took some of it.
+    pub written_below: usize,
     /// The copy of the state in the data directory of its server.
     pub copy: StateCopy,
     /// The peers in the configuration.

@@ -34,7 +34,8 @@ impl World {
         if let Some(sender) = self.pg_mut(host).senders.get_mut(&stream).filter(|_| may) {
             sender.is_impostor = true;
             self.auditor.removed_but_streaming.insert(removed);
-            self.pg_mut(node).receiver = None;
+            let pg = self.pg_mut(node);
+            (pg.receiver, pg.unflushed_from) = (None, None);
             self.want_receiver(node, 300);
         }
     }

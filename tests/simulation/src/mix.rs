@@ -245,6 +245,8 @@ pub struct Mix {
     pub taken_timelines_ppm: u64,
     /// The servers share a WAL archive.
     pub archives: bool,
+    /// Commits use `remote_write`, and standbys flush their WAL late.
+    pub remote_write: bool,
     /// The servers begin with the last release. Operators upgrade them, and undo some upgrades.
     pub upgrades: bool,
     /// The node that is a witness.
@@ -305,6 +307,7 @@ impl Mix {
             frozen_dies_ppm: 0,
             taken_timelines_ppm: 0,
             archives: false,
+            remote_write: false,
             upgrades: false,
             witness: None,
             stand_ins: false,
@@ -363,6 +366,7 @@ impl Mix {
             frozen_dies_ppm: 0,
             taken_timelines_ppm: sometimes(random, 4, |_| 300_000),
             archives: random.coin(),
+            remote_write: random.clone().below(6) == 0,
             upgrades: random.clone().below(4) == 0,
             witness: None,
             stand_ins: random.coin(),

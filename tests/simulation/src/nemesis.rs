@@ -328,7 +328,7 @@ impl World {
         self.mend_later(Mend::Start(host));
     }
 
-    fn host_mut(&mut self, node: u32) -> &mut crate::host::Host {
+    pub(crate) fn host_mut(&mut self, node: u32) -> &mut crate::host::Host {
         self.hosts.get_mut(&node).expect("an installed machine")
     }
 
@@ -392,7 +392,7 @@ impl World {
         // The postmaster compares only whole pages, so the node's own comparison is tested, too.
         host.is_older_standby = !host.pg.settings.restore_command.is_empty();
         host.pg.wal.truncate(kept);
-        host.pg.flushed = kept;
+        (host.pg.flushed, host.pg.unflushed_from) = (kept, None);
         self.stats.restores += 1;
         self.trace.line(self.now_ns, || format!("n{node} has an older copy, up to {kept}"));
     }

@@ -58,6 +58,8 @@ pub struct Sender {
     pub in_flight: bool,
     /// The flush position that the standby has reported.
     pub confirmed: usize,
+    /// The same for its writes.
+    pub written: usize,
     /// It sends to another server than that of `standby` (`impostors`).
     pub is_impostor: bool,
 }
@@ -65,7 +67,14 @@ pub struct Sender {
 impl Sender {
     /// A sender for a standby that has the WAL up to `lsn`.
     pub fn new(standby: u32, lsn: usize) -> Sender {
-        Sender { standby, sent: lsn, in_flight: false, confirmed: lsn, is_impostor: false }
+        Sender {
+            standby,
+            sent: lsn,
+            in_flight: false,
+            confirmed: lsn,
+            written: 0,
+            is_impostor: false,
+        }
     }
 }
 
@@ -107,6 +116,10 @@ pub struct Postgres {
     pub wal: Vec<Record>,
     /// The end of the flushed WAL, which survives a crash.
     pub flushed: usize,
+    /// On a standby, the beginning of the WAL that survives only a crash of the server.
+    pub unflushed_from: Option<usize>,
+    /// Whether `remote_write` has its effect.
+    pub counts_writes: bool,
     /// There is a standby.signal file: the server starts as a standby.
     pub standby_signal: bool,
     /// The settings in postgresql.auto.conf.
@@ -205,6 +218,8 @@ impl Postgres {
         Postgres {
             wal: vec![Record { timeline: 1, id: 0 }],
             flushed: 1,
+            unflushed_from: None,
+            counts_writes: false,
             standby_signal: primary.is_some(),
             settings: auto_conf.clone(),
             auto_conf,
@@ -268,7 +283,7 @@ impl Postgres {
         self.connecting = false;
         self.senders.clear();
         self.vouched.clear();
-        self.loss_until_ns = None;
+        (self.loss_until_ns, self.counts_writes) = (None, false);
         self.backends.clear();
         self.under_way.set(0);
         self.fence = AT_START;
@@ -286,7 +301,7 @@ impl Postgres {
     pub fn lsn(&self) -> u64 {
         match self.role {
             Some(PgRole::Primary) => self.flushed as u64,
-            _ => self.wal.len() as u64,
+            _ => self.unflushed_from.unwrap_or(self.wal.len()) as u64,
         }
     }
 
@@ -332,8 +347,12 @@ impl Postgres {
 
     /// Whether enough synchronous standbys have WAL up to `lsn`.
     pub fn is_confirmed(&self, lsn: usize) -> bool {
-        let has_it = |confirmed: &&usize| **confirmed >= lsn;
-        self.confirmed().values().filter(has_it).count() >= self.names.needed as usize
+        let has_written = |standby: u32| {
+            let mut own = self.vouched_senders().filter(|it| it.standby == standby);
+            self.counts_writes && own.any(|it| it.written >= lsn)
+        };
+        let has_it = |&(standby, flushed): &(u32, usize)| flushed >= lsn || has_written(standby);
+        self.confirmed().into_iter().filter(has_it).count() >= self.names.needed as usize
     }
 
     /// Applies `synchronous_standby_names`, which has the form `ANY 2 (pgraft_1, pgraft_3)`.

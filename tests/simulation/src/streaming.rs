@@ -32,6 +32,10 @@ pub enum Act {
     Wal { stream: u64, from: usize, records: Vec<Record> },
     /// A standby reports its flush position.
     Confirmed { stream: u64, standby: u32, lsn: usize },
+    /// It reports what it has written.
+    Written { stream: u64, lsn: usize },
+    /// The WAL receiver flushes what it has written.
+    Flush { stream: u64 },
     /// The WAL receiver ends.
     ReceiverEnds { stream: u64 },
     /// The other end of a WAL sender is gone.
@@ -99,6 +103,13 @@ impl World {
                     self.release_commits(host);
                 }
             }
+            Act::Written { stream, lsn } => {
+                if let Some(sender) = self.pg_mut(host).senders.get_mut(&stream) {
+                    sender.written = sender.written.max(lsn);
+                    self.release_commits(host);
+                }
+            }
+            Act::Flush { stream } => self.flush_received(host, stream),
             Act::ReceiverEnds { stream } => self.receiver_ends(host, stream),
             Act::SenderEnds { stream, standby } => {
                 if self.is_cut(standby, host) {
@@ -148,7 +159,7 @@ impl World {
 
     fn recovered(&mut self, host: u32) {
         let pg = self.pg_mut(host);
-        pg.flushed = pg.wal.len();
+        (pg.flushed, pg.unflushed_from) = (pg.wal.len(), None);
         let standby = pg.standby_signal;
         pg.role = Some(if standby { PgRole::Standby } else { PgRole::Primary });
         let role = pg.role;
@@ -227,7 +238,7 @@ impl World {
         let files = self.pg(upstream).history_files.clone();
         let pg = self.pg_mut(host);
         assert!(!pg.is_paused, "a paused standby gets no WAL: n{host} connects to n{upstream}");
-        pg.receiver = Some(Receiver { upstream, stream });
+        (pg.receiver, pg.unflushed_from) = (Some(Receiver { upstream, stream }), None);
         pg.history_files.extend(files);
         self.pg_mut(upstream).senders.insert(stream, Sender::new(host, sent));
         self.wake_main(upstream, MS);
@@ -269,17 +280,48 @@ impl World {
         let pg = self.pg_mut(host);
         assert!(!pg.is_paused, "a paused standby gets no WAL: n{host} receives {records:?}");
         assert_eq!(pg.wal.len(), from, "a stream has no gaps");
+        let is_on_one_timeline = records.iter().all(|it| it.timeline == pg.timeline());
         pg.wal.extend(records);
         pg.flushed = pg.wal.len();
         let lsn = pg.flushed;
+        let is_late = self.mix.remote_write && is_on_one_timeline;
+        if !is_late {
+            self.pg_mut(host).unflushed_from = None;
+        } else if self.pg(host).unflushed_from.is_none() {
+            self.pg_mut(host).unflushed_from = Some(from);
+            let pause = self.random.scaled(1, 400) * MS;
+            self.act_later(host, pause, Act::Flush { stream });
+        }
         self.stats.wal_received += 1;
         self.synchronize_slot(host, upstream);
         self.send_wal(host);
         if let Some(sender) = self.pg_mut(upstream).senders.get_mut(&stream) {
             sender.in_flight = false;
             let back = self.wal_latency();
-            self.act_later(upstream, back, Act::Confirmed { stream, standby: host, lsn });
+            let confirmed = Act::Confirmed { stream, standby: host, lsn };
+            let report = if is_late { Act::Written { stream, lsn } } else { confirmed };
+            self.act_later(upstream, back, report);
             self.send_wal(upstream);
+        }
+    }
+
+    fn flush_received(&mut self, host: u32, stream: u64) {
+        let pg = self.pg_mut(host);
+        if let Some(Receiver { upstream, .. }) = pg.receiver.filter(|it| it.stream == stream) {
+            pg.unflushed_from = None;
+            let (lsn, back) = (pg.wal.len(), self.wal_latency());
+            self.act_later(upstream, back, Act::Confirmed { stream, standby: host, lsn });
+        }
+    }
+
+    /// The machine has lost its power, and a standby the WAL that it has not flushed.
+    pub(crate) fn lose_unflushed(&mut self, host: u32) {
+        let found = self.host_mut(host);
+        found.power_cuts += 1;
+        if let Some(kept) = found.pg.unflushed_from.take().filter(|it| *it < found.pg.wal.len()) {
+            found.written_below = found.written_below.max(found.pg.wal.len());
+            found.pg.wal.truncate(kept);
+            found.pg.flushed = kept;
         }
     }
 
@@ -288,7 +330,7 @@ impl World {
         let Some(receiver) = pg.receiver.filter(|receiver| receiver.stream == stream) else {
             return;
         };
-        pg.receiver = None;
+        (pg.receiver, pg.unflushed_from) = (None, None);
         self.tell_upstream(host, receiver);
         self.want_receiver(host, 300);
         self.main_soon(host);
@@ -311,7 +353,7 @@ impl World {
     pub(crate) fn promote(&mut self, host: u32, timeline: u32) {
         let takes = self.random.scaled(5, self.mix.promotion_ms) * MS;
         let pg = self.pg_mut(host);
-        pg.promoting = Some(timeline);
+        (pg.promoting, pg.unflushed_from) = (Some(timeline), None);
         if let Some(receiver) = pg.receiver.take() {
             self.tell_upstream(host, receiver);
         }
@@ -442,7 +484,7 @@ impl World {
         let wal = source.wal[..source.flushed].to_vec();
         let files = source.history_files.clone();
         let pg = self.pg_mut(host);
-        (pg.flushed, pg.wal) = (wal.len(), wal);
+        (pg.flushed, pg.wal, pg.unflushed_from) = (wal.len(), wal, None);
         pg.history_files = files;
         pg.auto_conf.primary_conninfo = conninfo(primary);
         pg.reserved_slots.clear();

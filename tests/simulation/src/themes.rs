@@ -84,7 +84,7 @@ impl Theme {
         match self {
             Theme::Anything => {}
             Theme::Copies => {
-                mix.recovery_ms = (300, 4000);
+                (mix.recovery_ms, mix.remote_write) = ((300, 4000), random.clone().coin());
                 let faults =
                     [(Fault::StallReceiver, 60), (Fault::LoseCopies, 40), (Fault::Impostor, 20)];
                 mix.often(&faults, &[]);

@@ -99,12 +99,15 @@ impl World {
         if up.paused || is_stopped {
             return self.wake_main(host, AGAIN_NS);
         }
-        let mut flush = None;
+        let (mut flush, mut counts_writes) = (None, None);
         for message in std::mem::take(&mut up.main.inbox) {
             match message {
                 ToMain::WantReport => up.main.reconciler.request_report(),
                 ToMain::WantWalStatus(request) => up.main.reconciler.request_wal_status(request),
-                ToMain::DesiredState(desired) => up.main.reconciler.set_desired_state(*desired),
+                ToMain::DesiredState(desired) => {
+                    counts_writes = Some(desired.counts_writes);
+                    up.main.reconciler.set_desired_state(*desired);
+                }
                 ToMain::PrimarySlots(slots) => up.main.reconciler.set_primary_slots(slots),
                 // The simulated slots have no positions.
                 ToMain::MemberPosition(..) => {}
@@ -116,6 +119,9 @@ impl World {
             }
         }
         let is_active = up.main.reconciler.is_active();
+        if let Some(counts) = counts_writes {
+            self.pg_mut(host).counts_writes = counts;
+        }
         if let Some(request) = flush {
             self.flush(host, request);
         }
@@ -310,6 +316,7 @@ impl World {
             synchronous: SynchronousReplication {
                 is_active: pg.names.needed > 0,
                 allows_loss: pg.loss_until_ns.is_some(),
+                wants_writes: self.mix.remote_write && pg.role == Some(PgRole::Primary),
                 may_change: self.may_change_names(host),
                 flushed: pg.confirmed().values().map(|lsn| *lsn as u64).collect(),
                 streaming: (pg.senders.iter())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use pgraft::cluster::{
     Address, AdminRequest, Answer, ClusterState, NodeRequest, PgRole, Ping, Primary, Runner,
-    ServerReport, Version, WalPositions,
+    ServerReport, Unflushed, Version, WalPositions,
 };
 use pgraft::net::{Gate, NetEvent};
 use pgraft::node::host::ticker::TICK_MS;
@@ -286,6 +286,9 @@ impl World {
             disk_speed: DiskSpeed { least_ns, spread_ns },
             identity: Host::fresh_identity(node, 1, self.mix.witness == Some(node)),
             wal_positions: WalPositions::default(),
+            unflushed: Unflushed::default(),
+            power_cuts: 0,
+            written_below: 0,
             copy: Default::default(),
             peers: peers.to_vec(),
             election_ms: self.mix.election_ms,
@@ -371,6 +374,8 @@ impl World {
             recovered,
             copy,
             wal_positions,
+            unflushed: host.unflushed,
+            boot: host.power_cuts,
             pg_port,
             latest,
             seed,
@@ -587,6 +592,7 @@ impl World {
             Deed::WalPositions(positions) => {
                 self.hosts.get_mut(&host).expect("a running worker").wal_positions = positions;
             }
+            Deed::Unflushed(record) => self.host_mut(host).unflushed = record,
             Deed::Dial(address) => self.dial(host, address),
             Deed::HangUp(address) => self.hang_up(host, &address),
             Deed::Retry(address) => self.retry(host, &address),
@@ -822,6 +828,7 @@ impl World {
         self.trace.line(self.now_ns, || format!("n{host} loses power, {loss:?} of {unsynced}"));
         self.process_gone(host, true);
         self.end_server(host, true);
+        self.lose_unflushed(host);
         self.lose_answers(host);
         self.judge.lease_lost(id(host));
     }

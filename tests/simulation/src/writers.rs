@@ -52,11 +52,14 @@ impl World {
 
     /// The servers that have this commit on disk. A standby whose data was replaced
     /// by an older copy may have confirmed it before: until it has it again, it does not count when
-    /// the next primary is chosen.
+    /// the next primary is chosen. The same holds for one that has lost unflushed WAL.
     pub(crate) fn holders(&self, (lsn, record): Commit) -> BTreeSet<NodeId> {
         let has = |host: &&Host| {
             let has_confirmed = host.lacks_confirmed() && lsn <= host.restored_below;
-            has_confirmed || (lsn <= host.pg.flushed && host.pg.holds(lsn, record))
+            let knows_reboot =
+                host.unflushed.timeline != 0 && host.unflushed.boot != host.power_cuts;
+            let has_written = knows_reboot && lsn <= host.written_below;
+            has_confirmed || has_written || (lsn <= host.pg.flushed && host.pg.holds(lsn, record))
         };
         self.hosts.values().filter(has).map(|host| host.identity.node).collect()
     }

@@ -1,4 +1,5 @@
-//! The thread that searches the WAL archive for timelines. On a primary, it runs [`abandoned`].
+//! The thread that searches the WAL archive for timelines. On a primary, it runs [`abandoned`] and
+//! [`analyze`].
 //!
 //! On a standby, it records the last timeline if that is later than the primary's, as after a test
 //! restore. A failover does not wait for a slow archive, but must not use such a number again.
@@ -12,6 +13,7 @@ use pgraft::cluster::PgRole;
 use pgraft::sys::now_boottime_ns;
 use pgraft::timeline_history::ARCHIVED_FILE;
 
+use super::analyze;
 use super::commands::Commands;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -29,13 +31,14 @@ pub fn start(daemon: &Daemon, monitor: &Monitor, commands: &Commands) -> Result<
     let (daemon, monitor, commands) = (daemon.clone(), monitor.clone(), commands.clone());
     threads::spawn("ramd histories", move || {
         let mut last: Option<(u32, Instant)> = None;
-        let mut watch = abandoned::Watch::default();
+        let (mut watch, mut tables) = (abandoned::Watch::default(), analyze::Work::default());
         for round in (1_u64..).take_while(|_| !daemon.is_exiting()) {
             let interval = daemon.settings.retry_interval;
             sleep(interval);
             if round.is_multiple_of(3) {
                 watch.run(&daemon, &monitor);
             }
+            tables.run(&daemon, &monitor);
             let Some(timeline) = followed_timeline(&monitor) else { continue };
             if last.is_none_or(|(of, when)| of != timeline || when.elapsed() >= interval * 20) {
                 let Some(ticket) = commands.actions.ticket(&daemon) else { continue };

@@ -27,6 +27,9 @@ use crate::observe::{configuration, control_data, primary, unlogged_changes};
 /// Tells the copies for standbys from the backups of users.
 pub const LABEL: &str = "copy for a standby of pgraft";
 
+/// One call for each file system. A call for each file takes a second for 10,000 tables.
+pub const SYNC_METHOD: &str = "--sync-method=syncfs";
+
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
     pub server: &'a Server,
@@ -101,9 +104,19 @@ impl Copier<'_> {
         let rate = self.daemon.settings.copy_max_rate.map(|rate| format!("--max-rate={rate}"));
         let program = self
             .client(&self.server.program("pg_basebackup"), "--dbname", source)?
-            .args(["-X", "stream", "-c", "fast", "--no-password", "--label", LABEL, "-D"])
+            .args([
+                "-X",
+                "stream",
+                "-c",
+                "fast",
+                "--no-password",
+                SYNC_METHOD,
+                "--label",
+                LABEL,
+                "-D",
+            ])
             .arg(&to.data)
-            .args(to.mappings().chain(rate).chain(more));
+            .args(to.mappings().chain(rate).chain(self.compression(source)).chain(more));
         let ended = self.guarded(program).run_with(self.daemon, Duration::MAX, last_part)?;
         let lacks_table = names_table(&ended.stderr);
         ended.output()?;
@@ -111,6 +124,14 @@ impl Copier<'_> {
             true => Err(Error::UnusableCopy("it lacks a database or table that is a link")),
             false => Ok(()),
         }
+    }
+
+    /// The lowest level of zstd is faster than a network of 1 Gbit/s, but slower than loopback.
+    fn compression(&self, source: &Primary) -> Option<String> {
+        const PAYS: &str = "SELECT 'zstd' = ANY(enumvals) AND inet_client_addr() <> inet_server_addr() \
+                            FROM pg_settings WHERE name = 'wal_compression'";
+        let pays = primary::value(self.daemon, source, PAYS).is_ok_and(|it| it == "t");
+        pays.then(|| "--compress=server-zstd:1".to_owned())
     }
 
     /// Combines a backup of this node's own server with the blocks that have changed since.
@@ -267,7 +288,11 @@ impl Copier<'_> {
 
 /// Writes all files of a data directory to disk.
 pub fn sync(daemon: &Daemon, server: &Server, data: &Path) -> Result<()> {
-    Program::new(&server.program("initdb")).arg("--sync-only").arg(data).run(daemon).map(drop)
+    Program::new(&server.program("initdb"))
+        .args(["--sync-only", SYNC_METHOD])
+        .arg(data)
+        .run(daemon)
+        .map(drop)
 }
 
 /// Whether `pg_basebackup` warns, in any language, that it has skipped a database or a table.

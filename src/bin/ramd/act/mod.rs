@@ -9,11 +9,13 @@
 //! - `archiver` archives what a former primary has not
 //! - `interrupted` puts the files in order after ramd was killed in a repair
 //! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
+//! - `analyze` restores the counters of autovacuum after a promotion
 //! - `join` makes a new member; `config_copy` gives it the configuration of another one
 //! - `site` moves the writes between two sites, and watches the other site
 //! - `upgrade` gives the server another major version
 //! - `hooks` runs the user's programs, and `stand_in` votes while the server cannot
 
+mod analyze;
 pub mod archived_timelines;
 pub mod archiver;
 pub mod commands;

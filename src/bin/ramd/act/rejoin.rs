@@ -10,7 +10,7 @@ use pgraft::repair::{
 };
 use pgraft::server::standby_name;
 
-use super::copy::{Copier, sync};
+use super::copy::{Copier, SYNC_METHOD, sync};
 use super::own_files::{copy_own, release, resolve_links, restore_links, save_own};
 use super::replaced::{Replaced, check_not_needed};
 use super::saved_files::{existing_own_files, label_own_files, own_files_dir, remove_own_files};
@@ -364,7 +364,7 @@ impl<'a> Rejoin<'a> {
             program = program.arg("--restore-target-wal").working_in(&settings.data);
             program = program.command_timeout(settings.hung_timeout);
         }
-        let rewound = program.arg("--progress").args(more).run(self.daemon);
+        let rewound = program.args(["--progress", SYNC_METHOD]).args(more).run(self.daemon);
         self.daemon.set_progress(String::new());
         rewound.map(drop).map_err(|error| match &error {
             Error::ProgramFailed { output, .. } if is_lasting(output) => {

@@ -104,10 +104,14 @@ fn has_segment(daemon: &Daemon, command: &str, timeline: u32, number: &str) -> O
     is_found(restore(daemon, command, &name, RECOVERY_TIMEOUT, |_| ())?.0)
 }
 
-/// What PostgreSQL concludes from the exit status of `restore_command`. `None`: the command has
+/// What the gate concludes from the exit status of `restore_command`. `None`: the command has
 /// failed. A missing file may be an error, too, unless the archive returns other files.
 fn is_found(status: ExitStatus) -> Option<bool> {
-    status.code().filter(|code| *code <= 125).map(|code| code == 0)
+    match Answer::of(status) {
+        Answer::Found => Some(true),
+        Answer::Missing => Some(false),
+        Answer::Failed => None,
+    }
 }
 
 /// The result of [`search_last_timeline`].

@@ -7,6 +7,7 @@ mod forming;
 mod impostors;
 mod leadership;
 mod membership;
+mod remote_write;
 mod roles;
 mod serverless;
 mod settings;

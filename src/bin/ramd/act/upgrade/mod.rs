@@ -15,7 +15,7 @@ mod layout;
 mod private;
 pub mod record;
 pub mod switch;
-mod upkeep;
+pub(super) mod upkeep;
 
 use std::time::{Duration, Instant};
 

@@ -34,7 +34,7 @@ pub fn server(
     if !facts.has_pgraft {
         return Err(refused(
             format!("pgraft is not installed for PostgreSQL {version}"),
-            format!("On Debian, install the package postgresql-{version}-pgraft."),
+            format!("Install postgresql-{version}-pgraft-ha, or on Red Hat pgraft-ha_{version}."),
         ));
     }
     if method != Method::Create && cluster.version != version {

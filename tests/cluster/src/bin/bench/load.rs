@@ -20,6 +20,7 @@ const SETTINGS: &str =
 const TABLES: &str = "CREATE INDEX ON pgbench_accounts (abalance); \
     CREATE INDEX ON pgbench_accounts (md5(aid::text)); \
     CREATE TABLE report ()";
+const THIS_BUILD: &str = "this build";
 const BULK: &str = "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid <= 100000";
 const BACKLOG: &str = "SELECT min(flush_lsn - replay_lsn) > 2 ^ 31 FROM pg_stat_replication";
 /// The time of the load before the event. The reports last twice as long, as PostgreSQL allows.
@@ -43,19 +44,28 @@ const LOADS: [(Load, &str); 5] = [
 ];
 
 pub fn measure() -> Result<Vec<Row>> {
+    measure_all(&LOADS, &[false, true])
+}
+
+/// Only the switchover beside long transactions.
+pub fn bulk() -> Result<Vec<Row>> {
+    measure_all(&LOADS[2..3], &[false])
+}
+
+/// `kills` has an entry for each event: whether it is a kill or a switchover.
+fn measure_all(loads: &[(Load, &str)], kills: &[bool]) -> Result<Vec<Row>> {
     let (mut rows, postgresql) = (Vec::new(), setup::postgresql(SETTINGS));
     let options = Options { failover: true, postgresql, ..Options::default() };
     let release = setup::release().map(|path| ("the last release", Some(path)));
-    for (name, pg_config) in [("this build", None)].into_iter().chain(release) {
-        let loads = if pg_config.is_none() { &LOADS } else { &LOADS[..4] };
+    for (name, pg_config) in [(THIS_BUILD, None)].into_iter().chain(release) {
         let cluster = Cluster::form("bench-load", Options { pg_config, ..options.clone() })?;
-        rows.extend(cluster.run(|it| measure_on(&mut start_ramds(it)?, it, name, loads))?);
+        rows.extend(cluster.run(|it| measure_on(&mut start_ramds(it)?, it, name, loads, kills))?);
     }
     if let Some(programs) = patroni::installed() {
         let cluster = Cluster::prepare("bench-load", Options { preload: false, ..options })?;
         rows.extend(cluster.run(|cluster| {
             let mut patroni = Patroni::start_all(cluster, &programs, patroni::FASTEST)?;
-            measure_on(&mut patroni, cluster, "Patroni", &LOADS[..4])
+            measure_on(&mut patroni, cluster, "Patroni", loads, kills)
         })?);
     }
     Ok(rows)
@@ -66,13 +76,14 @@ fn measure_on(
     cluster: &mut Cluster,
     name: &str,
     loads: &[(Load, &str)],
+    kills: &[bool],
 ) -> Result<Vec<Row>> {
     let first = cluster.node(await_healthy(cluster)?);
     Pgbench::on(cluster, first)?.initialize(20)?;
     first.session()?.run(TABLES)?;
     let mut rows = Vec::new();
-    for &(load, what) in loads {
-        for kills in [false, true].into_iter().filter(|kills| !kills || load != Load::Backlog) {
+    for &(load, what) in loads.iter().filter(|it| it.0 != Load::Backlog || name == THIS_BUILD) {
+        for kills in kills.iter().copied().filter(|kills| !kills || load != Load::Backlog) {
             let event = if kills { Event::KillNode } else { Event::Switchover };
             let mut series = Series { cluster, daemons, event, count: 2, period: HEARTBEAT };
             let outages = series.measure(Kind::Unheld, |cluster, old| begin(cluster, old, load))?;
@@ -80,7 +91,7 @@ fn measure_on(
             let event = if kills { "whole node killed" } else { "switchover" };
             let (figure, measured) = (format!("{name}: {what}: {event}"), texts.join("; "));
             eprintln!("  {figure}: {measured}");
-            rows.push(match kills || loads.len() < LOADS.len() {
+            rows.push(match kills || name != THIS_BUILD {
                 true => Row::plain(figure, measured),
                 false => Row::aimed(
                     figure,

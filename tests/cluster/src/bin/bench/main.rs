@@ -6,6 +6,7 @@
 
 mod application;
 mod cold;
+mod commits;
 mod core;
 mod daemons;
 mod etcd;
@@ -23,6 +24,7 @@ mod promises;
 mod proposal;
 mod ramd;
 mod read;
+mod repairs;
 mod report;
 mod samples;
 mod scale;
@@ -43,7 +45,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 21] = [
+const FIGURES: [(&str, Measure); 25] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -57,6 +59,10 @@ const FIGURES: [(&str, Measure); 21] = [
     ("application", application::measure),
     ("patroni", outages::measure),
     ("load", load::measure),
+    ("bulk", load::bulk),
+    ("commits", commits::measure),
+    ("repairs", repairs::measure),
+    ("copy", repairs::large_copy),
     ("cold", cold::measure),
     ("default", promises::default_mode),
     ("loss", promises::loss),

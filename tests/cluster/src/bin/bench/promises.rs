@@ -40,7 +40,7 @@ fn form(pg_config: Option<std::path::PathBuf>) -> Result<Cluster> {
 
 /// Measures with a setting and without it, in alternating order. Each pair has the result with the
 /// setting first.
-fn alternate<T>(count: usize, measure: impl Fn(bool) -> Result<T>) -> Result<Vec<[T; 2]>> {
+pub fn alternate<T>(count: usize, measure: impl Fn(bool) -> Result<T>) -> Result<Vec<[T; 2]>> {
     let pair = |number: usize| {
         let mut both = [measure(number.is_multiple_of(2))?, measure(number % 2 == 1)?];
         both.rotate_left(number % 2);
@@ -79,13 +79,13 @@ fn rates(turns: &[[Range<f64>; 2]], ends: [&[f64]; 2]) -> Pairs {
 }
 
 /// The throughput of the first group of readers against the second, and their turns.
-fn compare(readers: [Running; 2], count: usize) -> Result<(Pairs, Vec<[Range<f64>; 2]>)> {
+pub fn compare(readers: [Running; 2], count: usize) -> Result<(Pairs, Vec<[Range<f64>; 2]>)> {
     let turns = take_turns(&readers, count)?;
     let [ours, other] = readers.map(Running::finish);
     Ok((rates(&turns, [&ours?, &other?]), turns))
 }
 
-fn row(figure: String, pairs: &Pairs, aim: &'static str) -> Row {
+pub fn row(figure: String, pairs: &Pairs, aim: &'static str) -> Row {
     let met = pairs.met(aim.trim_start_matches(">= ").parse().expect("a number"));
     Row { figure, measured: pairs.describe(), aim, met }
 }
