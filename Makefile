@@ -314,8 +314,7 @@ test-share-%:
 		NAMES='--exact $(addprefix --skip ,$(call listed,promises) $(call listed,losses))'
 
 # What rarely breaks takes turns in .ci/run. The hash of the commit selects one; so does TURN=on-19.
-TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions rpm \
-	ansible
+TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs upgrade pgrx extensions rpm
 TURN = $(word $(shell echo $$((0x$$(git rev-parse HEAD | cut -c -8) % $(words $(TURNS)) + 1))),$(TURNS))
 test-turn:
 	@echo "It is the turn of make test-$(TURN)."

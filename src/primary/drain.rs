@@ -89,6 +89,8 @@ pub(super) struct Clients {
     drain: Option<Drain>,
     /// Since when the switchover has waited for long transactions.
     awaited_ns: Option<u64>,
+    /// Whether it has found one.
+    has_long: bool,
     /// Whether some have outlasted that wait.
     has_overdue: bool,
     /// Since when this is a former primary.
@@ -129,6 +131,7 @@ impl Clients {
         let waited_ms = ms_since(now, *self.awaited_ns.get_or_insert(now.now_ns));
         let oldest_ms = now.transactions.ages_ms.map(|(_, oldest)| oldest);
         let runs = oldest_ms.is_some_and(|age| age >= waited_ms.min(LONG_MS));
+        self.has_long |= oldest_ms.is_some_and(|age| age >= LONG_MS);
         self.has_overdue = runs && waited_ms >= now.settings.drain_ms;
         !runs || self.has_overdue
     }
@@ -141,14 +144,13 @@ impl Clients {
             && youngest_ms.is_none_or(|age| overdue_ms.is_some_and(|limit| age >= limit))
     }
 
-    /// A pool cannot pause while the server holds one of its sessions, and shares them among its
-    /// clients.
+    /// Not for long: the next primary may need minutes to catch up, and a pool cannot pause while
+    /// the server holds one of its sessions.
     fn holds_slow(&self, now: &Observed<'_>) -> bool {
-        let Some(since_ns) = self.awaited_ns else { return false };
-        let has_followers = now.nodes.keys().any(|it| now.report_of(*it).followers.is_some());
+        let Some(since_ns) = self.awaited_ns.filter(|_| self.has_long) else { return false };
         match &self.drain {
             Some(drain) => end_of_step(now) < drain.until_ns + FOLLOWERS_NS_MAX,
-            None => !has_followers || ms_since(now, since_ns) < 2 * now.settings.drain_ms,
+            None => ms_since(now, since_ns) < 2 * now.settings.drain_ms,
         }
     }
 
@@ -181,7 +183,7 @@ impl Clients {
             !is_switching_over && !is_asked
         });
         if !is_switching_over {
-            (self.awaited_ns, self.has_overdue) = (None, false);
+            (self.awaited_ns, self.has_long, self.has_overdue) = (None, false, false);
         }
         let is_other = now.primary().is_some_and(|primary| primary.node != now.node);
         let is_deposed = now.settings.drain_ms != 0

@@ -29,19 +29,14 @@ impl Threads {
     }
 
     /// Starts `body` as thread `name` (15 characters show up in `ps -L`).
-    ///
-    /// The parent blocks all signals while it starts the thread, so that no signal handler of
-    /// PostgreSQL ever runs on the new thread.
     pub fn spawn(&self, name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         let on_panic = self.on_panic.clone();
         let label = name.clone();
-        let blocked = sys::block_all_signals()?;
-        let spawned = Builder::new().name(name).stack_size(STACK_BYTES).spawn(move || {
+        let spawned = single(name, move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
                 on_panic(format!("thread \"{label}\" panicked: {}", panic_text(&*panic)));
             }
         });
-        drop(blocked);
         let mut running = self.running.lock().unwrap_or_else(|e| e.into_inner());
         running.retain(|thread| !thread.is_finished());
         running.push(spawned?);
@@ -63,6 +58,18 @@ impl Threads {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
+}
+
+/// Starts a thread whose result, or panic, the caller collects.
+///
+/// The parent blocks all signals meanwhile, so that no signal handler of PostgreSQL ever runs on
+/// the new thread.
+pub fn single<T: Send + 'static>(
+    name: String,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    let _blocked = sys::block_all_signals()?;
+    Builder::new().name(name).stack_size(STACK_BYTES).spawn(body)
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -7,12 +7,13 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::thread::{Builder, JoinHandle};
+use std::thread::JoinHandle;
 
 use pgrx::pg_sys;
 
 use super::{receiver, wal_segment};
 use crate::cluster::PgRole;
+use crate::node::host::spawn;
 use crate::pg::internals::numbers::CONTROL_FILE_LOCK;
 use crate::pg::{facts, guc};
 use crate::sys;
@@ -68,10 +69,9 @@ impl Ahead {
             None => {}
             Some(path) if self.is_filled => self.is_filled = !install(&path)?,
             Some(_) => {
-                let (path, bytes, _blocked) =
-                    (draft(), wal_segment::bytes(), sys::block_all_signals()?);
-                let thread = Builder::new().name("pgraft segment".to_owned());
-                self.filling = Some(thread.spawn(move || fill(&path, bytes))?);
+                let (path, bytes) = (draft(), wal_segment::bytes());
+                let name = "pgraft segment".to_owned();
+                self.filling = Some(spawn::single(name, move || fill(&path, bytes))?);
             }
         }
         Ok(())

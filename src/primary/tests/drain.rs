@@ -29,7 +29,7 @@ fn after(cluster: &mut Cluster, ms: u64) -> (Admission, bool, bool) {
 #[test]
 fn followers_pause_first_and_the_fence_closes_last() {
     let mut cluster = switching(&[1, 3]);
-    assert_eq!(after(&mut cluster, 1), (HoldSlow, true, false));
+    assert_eq!(after(&mut cluster, 1), (Open, true, false));
     let (_, announcement) = cluster.controller.clients();
     set_followers(&mut cluster, 1, announcement);
     set_followers(&mut cluster, 3, announcement - 2);
@@ -57,12 +57,16 @@ fn only_slow_sessions_wait_for_a_long_transaction_and_it_gets_its_time_once() {
         cluster.settings.drain_ms = 1000;
         cluster.after(0);
         cluster.transactions.ages_ms = Some((0, 20));
-        cluster.switch_over(2);
-        assert_eq!(after(&mut cluster, 0), (HoldSlow, false, false));
+        cluster.start_transfer(2);
+        assert_eq!(after(&mut cluster, 0), (Open, false, false));
         cluster.transactions.ages_ms = Some((0, 920));
         assert_eq!(after(&mut cluster, 900), (HoldSlow, false, false));
         cluster.transactions.ages_ms = Some((5, if ends { 5 } else { 1020 }));
-        let pause = cluster.after(if ends { 0 } else { 100 });
+        let flush = cluster.after(if ends { 0 } else { 100 });
+        cluster.flush(&flush, 100);
+        let requests = cluster.after(0);
+        cluster.answer(&requests, 2, 100);
+        let pause = cluster.after(0);
         cluster.answer(&pause, 3, 100);
         cluster.transactions.are_held = true;
         cluster.after(0);
@@ -70,6 +74,18 @@ fn only_slow_sessions_wait_for_a_long_transaction_and_it_gets_its_time_once() {
         cluster.transactions.ages_ms = (!ends).then_some((1021, 1021));
         assert_eq!(after(&mut cluster, 0), (Hold, true, true));
     }
+}
+
+#[test]
+fn slow_sessions_go_on_while_the_next_primary_takes_long() {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.settings.drain_ms = 1000;
+    cluster.transactions.ages_ms = Some((500, 500));
+    cluster.start_transfer(2);
+    cluster.after(0);
+    cluster.transactions.ages_ms = None;
+    assert_eq!(after(&mut cluster, 1999), (HoldSlow, false, false));
+    assert_eq!(after(&mut cluster, 1), (Open, false, false));
 }
 
 #[test]

@@ -128,7 +128,8 @@ impl Copier<'_> {
 
     /// The lowest level of zstd is faster than a network of 1 Gbit/s, but slower than loopback.
     fn compression(&self, source: &Primary) -> Option<String> {
-        const PAYS: &str = "SELECT 'zstd' = ANY(enumvals) AND inet_client_addr() <> inet_server_addr() \
+        const PAYS: &str = "SELECT 'zstd' = ANY(enumvals) \
+                            AND inet_client_addr() <> inet_server_addr() \
                             FROM pg_settings WHERE name = 'wal_compression'";
         let pays = primary::value(self.daemon, source, PAYS).is_ok_and(|it| it == "t");
         pays.then(|| "--compress=server-zstd:1".to_owned())

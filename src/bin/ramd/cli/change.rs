@@ -4,8 +4,8 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::client::{Answer, Client};
-use super::{Exit, Failure, How, output, print, roles, servers};
+use super::client::{Answer, Client, find};
+use super::{Exit, Failure, How, output, print, roles};
 use crate::model::answer::{DryRun, OneOperation};
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
@@ -105,9 +105,9 @@ fn is_without_effect(change: &Change, client: &Client) -> bool {
         Change::AddNode { id, .. } => {
             holds(&|it| it.members.iter().chain(&it.witnesses).any(|it| u64::from(it.id) == id.0))
         }
-        Change::SetRoles { node, roles } => holds(&|it| {
-            servers::find(it, &node.0).is_ok_and(|member| roles::has(member, roles, it))
-        }),
+        Change::SetRoles { node, roles } => {
+            holds(&|it| find(it, &node.0).is_ok_and(|member| roles::has(member, roles, it)))
+        }
         Change::CancelCopy {} => holds(&|it| it.reported_by.activity.repair().is_none()),
         _ => false,
     }

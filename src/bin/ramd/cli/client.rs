@@ -21,6 +21,7 @@ use crate::base::threads;
 use crate::model::answer::{Envelope, Refusal};
 use crate::model::change::Command;
 use crate::model::cluster::Cluster;
+use crate::model::member::Member;
 
 /// ramd's answers are shorter.
 const BODY_BYTES_MAX: u64 = 16 << 20;
@@ -343,6 +344,21 @@ fn read_tokens(file: Option<&Path>) -> Result<Vec<String>, Failure> {
         return Err(Failure::new(Exit::Usage, "the token contains invalid characters"));
     }
     Ok(tokens)
+}
+
+/// The member with this name or id.
+pub fn find<'a>(cluster: &'a Cluster, node: &str) -> Result<&'a Member, Failure> {
+    let is_it = |member: &&Member| member.name == node || node.parse() == Ok(member.id);
+    if let Some(Member { name, .. }) = cluster.witnesses.iter().find(is_it) {
+        let message = format!("{name} is a witness, which has neither a server nor a ramd");
+        return Err(Failure::new(Exit::Refused, message)
+            .hint("Use systemctl and journalctl on its machine."));
+    }
+    cluster.members.iter().find(is_it).ok_or_else(|| {
+        let names: Vec<&str> = cluster.members.iter().map(|m| m.name.as_str()).collect();
+        Failure::new(Exit::Refused, format!("there is no member \"{node}\""))
+            .hint(format!("Members: {}.", names.join(", ")))
+    })
 }
 
 #[cfg(test)]

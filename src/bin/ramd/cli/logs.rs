@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::client::Client;
-use super::servers::{client_of, find};
+use super::client::{Client, find};
+use super::servers::client_of;
 use super::show::text;
 use super::{Connection, Exit, Failure, output};
 use crate::base::clock::iso8601;

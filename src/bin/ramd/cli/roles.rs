@@ -7,8 +7,7 @@ use clap::{Args, FromArgMatches};
 use jiff::SignedDuration;
 use pgraft::cluster::{Roles, SettingValues};
 
-use super::client::Client;
-use super::servers::find;
+use super::client::{Client, find};
 use super::times::parse_duration;
 use super::{Exit, Failure, How, output};
 use crate::model::change::{Change, NodeName};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::client::Client;
+use super::client::{Client, find};
 use super::{Exit, Failure, How, Servers, change, output, print};
 use crate::base::threads;
 use crate::model::change::{Change, Command, DRAIN_PATH};
@@ -31,20 +31,6 @@ impl Servers {
 pub fn one(how: &How, command: Command, node: &str) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
     control(how, &client, find(&client.cluster()?, node)?, command)
-}
-
-pub fn find<'a>(cluster: &'a Cluster, node: &str) -> Result<&'a Member, Failure> {
-    let is_it = |member: &&Member| member.name == node || node.parse() == Ok(member.id);
-    if let Some(Member { name, .. }) = cluster.witnesses.iter().find(is_it) {
-        let message = format!("{name} is a witness, which has neither a server nor a ramd");
-        return Err(Failure::new(Exit::Refused, message)
-            .hint("Use systemctl and journalctl on its machine."));
-    }
-    cluster.members.iter().find(is_it).ok_or_else(|| {
-        let names: Vec<&str> = cluster.members.iter().map(|m| m.name.as_str()).collect();
-        Failure::new(Exit::Refused, format!("there is no member \"{node}\""))
-            .hint(format!("Members: {}.", names.join(", ")))
-    })
 }
 
 /// A client of the member's own ramd. The others do not know its URL at once after its start.

@@ -226,11 +226,19 @@ impl Change {
     /// Whether a refusal with this reason means that the wanted state holds already.
     pub fn holds_by(&self, reason: &str) -> bool {
         use Change::*;
+        const HOLDING: [&str; 6] = [
+            "already_done",
+            "already_ended",
+            "already_primary",
+            "already_running",
+            "already_stopped",
+            "already_upgraded",
+        ];
         match self {
             // The primary may be lost, or be another one at that time.
             Failover { .. } | Switchover { at_unix_ms: Some(_), .. } => false,
             RemoveNode { .. } => reason == "no_such_member",
-            _ => reason.starts_with("already_"),
+            _ => HOLDING.contains(&reason),
         }
     }
 

@@ -19,8 +19,8 @@ use pgraft::server::ledger::TAKEN_BACK;
 use serde_json::json;
 
 use super::change::{confirm, dry_run, execute};
-use super::client::Client;
-use super::servers::{POLL_INTERVAL, client_of, find};
+use super::client::{Client, find};
+use super::servers::{POLL_INTERVAL, client_of};
 use super::show::text;
 use super::{Connection, Exit, Failure, Force, How, output, print, restart, roles};
 use crate::act::config_copy::member::NO_EDITS;

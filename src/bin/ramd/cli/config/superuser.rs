@@ -6,9 +6,8 @@
 
 use crate::base::settings::Settings;
 use crate::cli::change::dry_run;
-use crate::cli::client::Client;
+use crate::cli::client::{Client, find};
 use crate::cli::init::server::Server;
-use crate::cli::servers::find;
 use crate::cli::{Exit, Failure, How, context};
 use crate::model::change::Change;
 use crate::report::plan::settings_statement;

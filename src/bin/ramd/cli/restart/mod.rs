@@ -8,8 +8,8 @@ use std::thread::sleep;
 
 use pgraft::repair::rolling::{Kind, RESTART_MS};
 
-use super::client::Client;
-use super::servers::{client_of, control, find};
+use super::client::{Client, find};
+use super::servers::{client_of, control};
 use super::{Exit, Failure, How, change, output, print, show};
 use crate::base::clock::unix_ms;
 use crate::inventory::logins::keeps_refusing;

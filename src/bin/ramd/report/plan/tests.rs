@@ -161,7 +161,7 @@ fn only_the_local_server_is_controlled() {
     change_snapshot(&mut status, |snapshot| snapshot.server.state = ServerState::Stopped);
     assert!(server(Command::Stop, "1").plan(&status).is_ok(), "ramd would start it again");
     change_snapshot(&mut status, |snapshot| snapshot.orders.stopped = true);
-    assert_eq!(refused(&server(Command::Stop, "1"), &status), (409, "no_server"));
+    assert_eq!(refused(&server(Command::Stop, "1"), &status), (409, "already_stopped"));
     assert!(server(Command::Start, "1").plan(&status).is_ok());
 }
 

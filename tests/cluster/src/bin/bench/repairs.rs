@@ -14,8 +14,8 @@ use crate::setup;
 
 /// Numbers, dates, random names and repeated words. A row has about 200 bytes.
 const ROWS: &str = "SELECT n, random() * 1000 AS price, now() - n * interval '1 s' AS at, \
-    md5(n::text) AS name, repeat('order ' || n % 997 || ' was shipped to region ' || n % 31, 3) note \
-    FROM generate_series";
+    md5(n::text) AS name, repeat('order ' || n % 997 || ' was shipped to region ' || n % 31, 3) \
+    AS note FROM generate_series";
 
 fn form(network: bool) -> Result<Cluster> {
     let postgresql = setup::postgresql("max_wal_size = 2GB");
