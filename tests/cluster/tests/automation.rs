@@ -117,6 +117,8 @@ fn a_file_gives_the_cluster_its_settings_rules_and_roles() {
         changes(node, &apply, false)?;
 
         write("")?;
+        refuses(node, &format!("{apply} --force"), 2, "the file is empty")?;
+        write("# nothing\n")?;
         refuses(node, &apply, 1, "this would destroy the slot feed")?;
         changes(node, &format!("{apply} --force"), true)?;
         equal(&*node.change(&["config", "show"])?, "# all nodes\n", "the configuration")?;

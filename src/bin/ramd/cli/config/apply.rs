@@ -17,7 +17,8 @@ use crate::model::cluster::Cluster;
 
 pub fn run(path: &Path, how: &How) -> Result<Exit, Failure> {
     let in_file = |why: String| Failure::new(Exit::Usage, format!("{}: {why}", path.display()));
-    let given = File::parse(&read_text(path)?).map_err(in_file)?;
+    let text = read_text(path)?;
+    let given = File::parse(&text).map_err(in_file)?;
     let client = Client::new(&how.connection)?.with_members()?;
     let cluster = client.cluster()?;
     let (wanted, old) = (in_usual_form(given, &cluster)?, present(&client, &read_all(&client)?)?);
@@ -26,6 +27,11 @@ pub fn run(path: &Path, how: &How) -> Result<Exit, Failure> {
     output::report(json!({ "diff": diff }));
     if changes.is_empty() {
         return output::unchanged("the cluster has the configuration of this file");
+    }
+    // Such as the output of a command that has failed.
+    if text.trim().is_empty() {
+        return Err(in_file("the file is empty".to_owned())
+            .hint("To remove all settings, rules and roles, apply a file with only a comment."));
     }
     print(&diff);
     let requests = requests(&changes, &wanted)?;
