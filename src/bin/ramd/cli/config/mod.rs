@@ -60,7 +60,7 @@ pub enum Command {
     },
     /// Change settings of PostgreSQL or pgraft
     Set {
-        #[arg(required_unless_present = "file", value_name = "NAME=VALUE")]
+        #[arg(required = true, conflicts_with = "file", value_name = "NAME=VALUE")]
         #[arg(value_parser = assignment)]
         settings: Vec<(String, String)>,
         /// Take a long or secret value from a file. Repeat the option for further ones.
