@@ -1,59 +1,15 @@
 //! Generates the reference pages of the manual, and fails if they are stale. Everything below the
-//! marker of a page is generated; `UPDATE_EXPECT=1 cargo test --test references` rewrites it.
+//! marker of a page is generated; `UPDATE_EXPECT=1 cargo test documented` rewrites it.
 #![cfg(feature = "ramd")]
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::Command;
-use std::{env, fs};
+mod pages;
 
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use pages::{check, markdown, table};
 use pgraft::cluster::PgRole;
 use pgraft::shmem::{Counter, MemberView, PeerCounters, Standing, StatusPage, View};
-
-fn check(page: &str, source: &str, generated: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
-    let text = fs::read_to_string(&path).expect(page);
-    let marker = format!("<!-- generated from {source} by tests/references.rs -->\n");
-    let (introduction, present) = text.split_once(&marker).expect(&marker);
-    if env::var_os("UPDATE_EXPECT").is_some() {
-        fs::write(&path, format!("{introduction}{marker}{generated}")).expect(page);
-    } else {
-        let hint = "UPDATE_EXPECT=1 cargo test --test references";
-        assert!(present == generated, "{page} is stale; run {hint}");
-    }
-}
-
-/// A table in Markdown, or nothing if there are no rows.
-fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let line = |row: [String; N]| row.map(|cell| cell.replace('|', "\\|")).join(" | ");
-    let rows: String = rows.into_iter().map(|row| format!("| {} |\n", line(row))).collect();
-    match rows.is_empty() {
-        true => rows,
-        false => format!("\n| {} |\n{}|\n{rows}", head.join(" | "), "|---".repeat(N)),
-    }
-}
-
-/// Plain text as Markdown. Options and names with an underscore become code, and pages links.
-fn markdown(text: &str) -> String {
-    let word = |word: &str| {
-        let name = word.trim_start_matches('(').trim_end_matches(['.', ',', ':', ';', ']']);
-        let name = name.strip_suffix(')').filter(|it| !it.contains('(')).unwrap_or(name);
-        if let Some(page) = name.strip_prefix("docs/") {
-            word.replace(name, &format!("[{page}]({page})"))
-        } else if name.starts_with("--") || name.contains(['_', '=', '$']) || name.contains("://") {
-            word.replace(name, &format!("`{name}`"))
-        } else {
-            word.to_owned()
-        }
-    };
-    // Every other part is code already.
-    let parts = text.split('`').enumerate().map(|(at, part)| match at % 2 {
-        0 => part.split(' ').map(word).collect::<Vec<_>>().join(" "),
-        _ => part.to_owned(),
-    });
-    parts.collect::<Vec<_>>().join("`")
-}
 
 /// The keys of a sample file, by section. Unit tests compare the samples with the code.
 fn settings(sample: &str) -> String {
@@ -195,17 +151,7 @@ fn the_metrics_of_pgraft_are_documented() {
     page.beat(1);
     page.add(Counter::CertificateNotAfter, 1);
 
-    let mut rows = BTreeMap::new();
-    for metric in pgraft::metrics::metrics(&view, page, 1) {
-        let labels = metric.labels.iter().map(|(name, _)| name.as_str()).filter(|it| *it != "le");
-        let labels = format!("{{{}}}", labels.collect::<Vec<_>>().join(",")).replace("{}", "");
-        let name = format!("`{}{labels}`", metric.family());
-        rows.insert(metric.name, [name, metric.kind.to_owned(), markdown(metric.help)]);
-    }
-    let code = include_str!("../src/metrics/mod.rs").split("#[cfg(test)]").next().unwrap();
-    let names = code.split('"').filter(|it| it.starts_with("pgraft_") && !it.contains(' '));
-    let missing: Vec<&str> = names.filter(|name| !rows.contains_key(name)).collect();
-    assert!(missing.is_empty(), "the node of this test lacks {missing:?}");
-    let rows = BTreeSet::from_iter(rows.into_values());
-    check("docs/metrics.md", "src/metrics", &table(["metric", "type", "meaning"], rows));
+    let (metrics, code) =
+        (pgraft::metrics::metrics(&view, page, 1), include_str!("../src/metrics/mod.rs"));
+    check("docs/metrics.md", "src/metrics", &pages::metrics(&metrics, code, "pgraft_"));
 }

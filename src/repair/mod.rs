@@ -75,6 +75,8 @@ pub enum Cause {
     ServerDown,
     /// The step may succeed in a moment.
     Busy,
+    /// The requested state holds already.
+    Holds,
     /// ramd is about to exit.
     Exiting,
 }

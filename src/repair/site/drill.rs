@@ -1,6 +1,7 @@
 //! A drill: the standby site accepts writes for a test while the other site goes on, and gives them
 //! up afterwards (docs/decisions/two-sites.md).
 
+use super::plan::holds;
 use super::{Next, REPEAT, SiteView, Sites, Step, Until};
 use crate::bugs::{self, Bug};
 use crate::cluster::SiteRole;
@@ -109,6 +110,7 @@ impl Sites {
                 "end the drill of site {name}, and undo its writes{}",
                 self.unless_other_answers()
             )),
+            SiteRole::Standby => holds(format!("site {name} is not in a drill")),
             _ => refuse(format!("site {name} is not in a drill"), ""),
         }
     }

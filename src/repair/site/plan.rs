@@ -4,7 +4,7 @@ use super::{HELD, Next, SiteChange, SiteView, Sites, Step};
 use crate::calendar::iso8601;
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{SiteRole, Switch};
-use crate::repair::{Known, refuse};
+use crate::repair::{Cause, Fault, Known, refuse};
 
 const FORCE: &str =
     "Make sure that its servers are down, or that no client reaches them. Then add --force.";
@@ -28,6 +28,11 @@ pub fn check_pairing(name: &str, other: &SiteView) -> Known<()> {
     Err(refusal.into())
 }
 
+/// Refuses a change whose result holds already.
+pub(super) fn holds(message: String) -> Next<String> {
+    Err(Fault::of(Cause::Holds, message).into())
+}
+
 impl Sites {
     pub(super) fn plan(&mut self, change: &SiteChange) -> Next<String> {
         let (name, other) = (&self.own.name, &self.own.site.other);
@@ -39,6 +44,9 @@ impl Sites {
             SiteChange::Detach if self.own.site.role != SiteRole::Drill && !other.is_empty() => Ok(
                 format!("make site {name} forget site {other}, so that neither checks the other"),
             ),
+            SiteChange::Drill if self.own.site.role == SiteRole::Drill => {
+                holds(format!("site {name} is in a drill"))
+            }
             _ if let Some(SiteView { name, .. }) = drill => refuse(
                 format!("site {name} is in a drill"),
                 "Run `pgraftctl site drill --end` there.",
@@ -48,7 +56,7 @@ impl Sites {
             SiteChange::Demote { ref follow, force, .. } => {
                 self.plan_demotion(follow.is_some(), force)
             }
-            SiteChange::Detach => refuse("no server of another site is known", ""),
+            SiteChange::Detach => holds("no server of another site is known".to_owned()),
         }
     }
 
@@ -100,10 +108,11 @@ impl Sites {
     pub(super) fn plan_promotion(&mut self, force: bool) -> Next<String> {
         let (own, name) = (&self.own, self.own.name.clone());
         if !own.site.follows() {
-            return refuse(
-                format!("site {name} is the primary site already"),
-                "To keep the other site from taking over, run `pgraftctl site detach`.",
-            );
+            let why = format!("site {name} is the primary site already");
+            let hint = "To keep the other site from taking over, run `pgraftctl site detach`.";
+            // Otherwise the other site may accept writes, too.
+            let is_followed = self.other.as_ref().is_ok_and(|other| other.site.follows());
+            return if is_followed { holds(why) } else { refuse(why, hint) };
         }
         self.check_drill_is_undone(own)?;
         if !own.roles.is_candidate() {

@@ -364,8 +364,10 @@ impl Reconciler {
                 to_do.actions.push(Action::CancelConflictingQueries);
             }
         }
-        if server.role.is_some() {
-            self.plan_changes(server, &mut to_do);
+        match server.role {
+            Some(_) => self.plan_changes(server, &mut to_do),
+            // Nothing announces the end of a crash recovery.
+            None => to_do.check_soon = true,
         }
         let commands = self.commands_to_run(server, std::mem::take(&mut to_do.commands));
         to_do.check_soon |= !self.failure.is_empty();

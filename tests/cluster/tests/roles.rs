@@ -11,7 +11,7 @@ use pgraft_cluster::check::{
 use pgraft_cluster::{Cluster, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 const REPLICAS: &str = include_str!("../../../docs/operations/replicas.md");
-const SITES: &str = include_str!("../../../docs/operations/sites.md");
+const ZONES: &str = include_str!("../../../docs/operations/zones.md");
 const QUORUM: &str = "synchronous_mode = quorum\n";
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 const ROWS: &str = "SELECT count(*) FROM t";
@@ -110,7 +110,7 @@ fn a_new_member_does_not_vote_while_that_would_stop_commits() {
 fn each_commit_is_in_two_sites() {
     with(formed("roles-sites", 5, ""), |cluster| {
         let mut ramds = cluster.start_ramds("")?;
-        cluster.node(3).follow_page(SITES, "Five servers")?;
+        cluster.node(3).follow_page(ZONES, "Five servers")?;
         await_check(cluster.node(2), "/async", 200)?;
         await_check(cluster.node(4), "/sync", 200)?;
         for standby in [2, 3, 4] {
@@ -127,7 +127,7 @@ fn each_commit_is_in_two_sites() {
         let mut session = cluster.node(next).session()?;
         let commit = std::thread::spawn(move || session.run(INSERT));
         holds_for("the commit waits", Duration::from_secs(1), || Ok(!commit.is_finished()))?;
-        cluster.node(3).follow_page(SITES, "Go on without the west")?;
+        cluster.node(3).follow_page(ZONES, "Go on without the west")?;
         wait_for("the commit ends", Duration::from_secs(5), || {
             Ok(commit.is_finished().then_some(()))
         })?;

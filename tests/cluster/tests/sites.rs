@@ -66,6 +66,14 @@ impl Site<'_> {
         wait_for("a site leader", SOON, || Ok(self.cluster.running().find(leads).map(Node::id)))
     }
 
+    /// The command succeeds without a change.
+    fn has_done(&self, arguments: &[&str], why: &str) -> Result<()> {
+        let (status, text) = self.first().pgraftctl(&[arguments, &["--json"]].concat())?;
+        let is_unchanged = text.replace(' ', "").contains("\"changed\":false");
+        let has_done = status == 0 && is_unchanged && text.contains(why);
+        expect(has_done, || format!("{arguments:?}: {status}: {text}"))
+    }
+
     fn refuses(&self, arguments: &[&str], why: &str) -> Result<()> {
         let (status, text) = self.first().pgraftctl(arguments)?;
         expect(status == 1 && text.contains(why), || format!("{arguments:?}: {status}: {text}"))
@@ -173,7 +181,7 @@ fn each_site_fails_over_by_itself_and_one_server_follows_the_other() {
 fn a_planned_move_loses_nothing_and_needs_no_rewind() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     with_sites("planned", Options { pgraft, ..Options::default() }, |east, west| {
-        east.refuses(PROMOTE, "is the primary site already")?;
+        east.has_done(PROMOTE, "is the primary site already")?;
         let pace = Pace {
             pause: Duration::from_millis(20),
             pause_after_failure: Duration::from_millis(100),

@@ -11,7 +11,7 @@ use crate::observe::monitor::Monitor;
 
 /// In this time, the clients return, and the former primary is repaired.
 const DELAY_MS: u64 = 30_000;
-/// So much of the time of its thread is used at once.
+/// After this time, no further table is begun, so that the thread can do its other work.
 const SLICE: Duration = Duration::from_secs(1);
 /// As gentle as autovacuum. A table that is locked is in use, and is left to autovacuum.
 const ANALYZE: &str = "SET vacuum_cost_delay = '2ms'; SET client_min_messages = error; \
@@ -36,7 +36,7 @@ fn tables(since: &str) -> String {
 pub struct Work {
     epoch: u64,
     databases: Vec<String>,
-    /// Those of the last one.
+    /// The tables that remain in the last of the `databases`.
     tables: Option<Vec<String>>,
 }
 

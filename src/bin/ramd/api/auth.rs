@@ -49,7 +49,7 @@ impl Token {
     pub fn check(&self, request: &Request) -> std::result::Result<(), Response> {
         let Some(path) = &self.file else {
             let error = ApiError::new(403, "no_token", "changes are disabled")
-                .hint("Set http_token_file in ramd.conf to a file with a secret token.");
+                .hint("Set http_token_file in ramd.conf to a file with a token.");
             return Err(error.response());
         };
         let tokens = read_tokens(path).map_err(|error| {

@@ -16,6 +16,10 @@ use crate::report::status::Status;
 /// `checked` is the state of the cluster in the last round of checks. `failovers` is the number of
 /// changes of the primary since ramd started.
 pub fn text(status: &Status, checked: &Cluster, failovers: u64, traffic: &Traffic) -> String {
+    exposition(&all(status, checked, failovers, traffic))
+}
+
+pub fn all(status: &Status, checked: &Cluster, failovers: u64, traffic: &Traffic) -> Vec<Metric> {
     let mut metrics = node(status, failovers);
     metrics.extend(status.page.iter().flat_map(|page| cluster(status, page)));
     metrics.extend(problems(checked));
@@ -23,7 +27,7 @@ pub fn text(status: &Status, checked: &Cluster, failovers: u64, traffic: &Traffi
     metrics.extend(SiteState::of(status).iter().flat_map(site));
     http(&mut metrics, traffic);
     metrics.extend(patroni::metrics(status));
-    exposition(&metrics)
+    metrics
 }
 
 /// A gauge that exists only while its value is known.
@@ -82,7 +86,7 @@ fn problems(Cluster { findings, losses, .. }: &Cluster) -> Vec<Metric> {
         let metric = Metric::gauge(
             "ramd_cluster_problem",
             count,
-            "Problems of this kind in pgraftctl status",
+            "Problems of this kind. With the severity outage, a failover may leave no primary",
         );
         metric.with("kind", &by_name::of(kind)).with("severity", &by_name::of(severity))
     };

@@ -11,6 +11,7 @@
 //! - `join`: a new machine with a join code
 //! - `traffic`, `metrics`: `/metrics`
 //! - `node`, `patroni`: the adapter for clients of Patroni
+//! - `references`: tests that generate the documentation of the schemas and the metrics
 
 mod attempts;
 mod auth;
@@ -22,6 +23,8 @@ mod join;
 mod metrics;
 mod node;
 pub mod patroni;
+#[cfg(test)]
+mod references;
 mod traffic;
 mod v1;
 mod watch;

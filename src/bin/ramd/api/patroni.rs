@@ -187,7 +187,7 @@ pub fn metrics(status: &Status) -> Vec<Metric> {
         flag("patroni_standby_leader", status.leads_site(), "Whether it leads a standby site"),
         flag("patroni_replica", is_replica, "Whether it is a standby that does not lead a site"),
         flag("patroni_sync_standby", is_synchronous, "Whether commits may wait for this standby"),
-        flag("patroni_quorum_standby", is_synchronous, "The same"),
+        flag("patroni_quorum_standby", is_synchronous, "The same as patroni_sync_standby"),
         number("patroni_xlog_location", written, "WAL position of a primary, or 0"),
         number("patroni_xlog_received_location", received, "End of a standby's received WAL, or 0"),
         number("patroni_xlog_replayed_location", replayed, "End of a standby's replayed WAL, or 0"),

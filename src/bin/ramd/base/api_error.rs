@@ -20,6 +20,7 @@ impl From<Error> for ApiError {
             (_, Cause::ServerDown) => (503, "no_server"),
             (_, Cause::Exiting) => (503, "exiting"),
             (_, Cause::Busy) => (503, "busy"),
+            (_, Cause::Holds) => (409, "already_done"),
             _ => (409, "failed"),
         };
         ApiError::new(status, reason, error.to_string()).hint(&error.hint())

@@ -140,8 +140,7 @@ impl Steps<'_> {
             }
             Step::CheckLogin(from, to) => {
                 // The answer in a ramd's cache may be from before the restart.
-                sleep(checks::INTERVAL);
-                match logins::keeps_refusing(to, || self.readiness(from)) {
+                match logins::keeps_refusing(to, Some(Instant::now()), || self.readiness(from)) {
                     true => Err(Fault::of(Cause::Other, "the login is refused")),
                     false => Ok(String::new()),
                 }

@@ -224,7 +224,7 @@ pub enum Command {
     },
     /// Restart PostgreSQL. With --all: the standbys, then a switchover, then the old primary
     ///
-    /// Without --force, the primary keeps its role if that switchover would destroy anything. The
+    /// Without --force, the primary does not move if that switchover would destroy anything. The
     /// cluster goes on with the restart if this command is interrupted.
     Restart {
         #[command(flatten)]
@@ -238,7 +238,7 @@ pub enum Command {
         /// End that restart. A server that is stopped already is still started.
         #[arg(long, group = "Target")]
         cancel: bool,
-        /// The primary keeps its role, and so the rows of its unlogged tables. No server accepts
+        /// The primary does not move, and keeps the rows of its unlogged tables. No server accepts
         /// writes during its restart.
         #[arg(long)]
         in_place: bool,

@@ -13,7 +13,7 @@ const TIMEOUT_SECONDS: u64 = 30;
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Show the roles of both sites, and the lag between them
+    /// Show which site accepts writes, and the lag of the other one
     Status(Connection),
     /// Move the writes from the other site to this one
     Promote {

@@ -13,6 +13,7 @@ const INTERVAL_MS: u64 = 10_000;
 const SAMPLES_MAX: usize = 360;
 
 #[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Sample {
     unix_ms: u64,
     /// The name of the primary or the site leader, if its server runs.

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, Ping};
 use pgraft::conninfo::Conninfo;
@@ -130,11 +130,39 @@ fn connections_fail(address: &Address, counts: impl Fn(ErrorKind) -> bool) -> bo
 
 /// Whether the server of node `to` refuses the logins of another node several times in a row. A
 /// single failure may be temporary. `ask` returns the answer of that other node, if it gives one.
-pub fn keeps_refusing(to: u32, ask: impl Fn() -> Option<checks::Readiness>) -> bool {
-    (0..3).all(|attempt| {
-        if attempt > 0 {
-            std::thread::sleep(checks::INTERVAL);
+/// With `since`, a success counts only if it is from after that time.
+pub fn keeps_refusing(
+    to: u32,
+    since: Option<Instant>,
+    ask: impl Fn() -> Option<checks::Readiness>,
+) -> bool {
+    let again = || {
+        std::thread::sleep(checks::INTERVAL);
+        ask()
+    };
+    let is_outdated = |answer: &checks::Readiness| {
+        let limit_ms = since.map(|since| since.elapsed().as_millis() as u64);
+        limit_ms.is_some_and(|limit_ms| answer.age_ms.is_none_or(|ms| ms > limit_ms))
+    };
+    let first = ask().and_then(|answer| if is_outdated(&answer) { again() } else { Some(answer) });
+    let mut answers = std::iter::once(first).chain(std::iter::repeat_with(again)).take(3);
+    answers.all(|answer| answer.is_some_and(|it| it.refused_by.contains(&to)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_answer_from_before_the_restart_is_asked_for_again() {
+        for (age_ms, expected) in [(Some(0), 1), (Some(60_000), 2), (None, 2)] {
+            let asked = std::cell::Cell::new(0);
+            let ask = || {
+                asked.set(asked.get() + 1);
+                Some(checks::Readiness { age_ms, ..Default::default() })
+            };
+            assert!(!keeps_refusing(2, Some(Instant::now()), ask));
+            assert_eq!(asked.get(), expected, "{age_ms:?}");
         }
-        ask().is_some_and(|it| it.refused_by.contains(&to))
-    })
+    }
 }

@@ -198,12 +198,12 @@ pub fn repeat(facts: &Collector) -> Checks {
 pub fn readiness(facts: &Collector) -> Readiness {
     let mut last = lock(&facts.rounds.readiness);
     last.take_if(|(at, _)| at.elapsed() >= checks::INTERVAL);
-    last.get_or_insert_with(|| {
+    let (ended, readiness) = last.get_or_insert_with(|| {
         let readiness = find_readiness(facts);
         (Instant::now(), readiness)
-    })
-    .1
-    .clone()
+    });
+    let age_ms = readiness.age_ms.map(|ms| ms + ended.elapsed().as_millis() as u64);
+    Readiness { age_ms, ..readiness.clone() }
 }
 
 fn find_readiness(facts: &Collector) -> Readiness {
@@ -245,6 +245,7 @@ fn find_readiness(facts: &Collector) -> Readiness {
         cannot_be_copied: start.is_some_and(|(.., fails)| fails),
         custom_settings: unloaded::custom_settings(daemon),
         missed_witnesses: missed.map(|it| it.id).collect(),
+        age_ms: Some(began.elapsed().as_millis() as u64),
     }
 }
 

@@ -23,8 +23,9 @@ pub struct Envelope<T> {
     pub timestamp: String,
 }
 
-/// The data of an [`ApiError`].
+/// The data of an error. `reason` is for programs.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Refusal {
     pub reason: String,
@@ -35,6 +36,7 @@ pub struct Refusal {
 
 /// What a change would do.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DryRun {
     pub dry_run: bool,
@@ -73,6 +75,7 @@ pub struct Events {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Event"))]
 pub struct TimedEvent {
     pub time: String,
     #[serde(flatten)]

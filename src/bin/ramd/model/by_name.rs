@@ -24,3 +24,24 @@ pub fn of(variant: impl Serialize) -> String {
         .and_then(|name| Some(name.as_str()?.to_owned()))
         .unwrap_or_default()
 }
+
+/// The schema of a field that [`serialize`] writes, or [`or_empty`] with `IS_NULLABLE = false`.
+#[cfg(test)]
+pub struct Name<T, const IS_NULLABLE: bool = true>(T);
+
+#[cfg(test)]
+impl<T: Numbered, const IS_NULLABLE: bool> schemars::JsonSchema for Name<T, IS_NULLABLE> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        std::any::type_name::<Self>().into()
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        let names = (0..256).filter_map(T::from_code).map(|variant| Some(variant.name()));
+        let names = Vec::from_iter(names.chain([(!IS_NULLABLE).then_some("")]));
+        schemars::json_schema!({ "enum": names })
+    }
+}

@@ -17,7 +17,7 @@ pub const RESTART_PATH: &str = "/api/v1/cluster/operation";
 /// That of the last major upgrade.
 pub const UPGRADE_PATH: &str = "/api/v1/upgrade";
 
-pub const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
+pub const IN_PLACE: &str = "With --in-place, the primary does not move.";
 /// Holds the new transactions of the primary for a second.
 pub const DRAIN_PATH: &str = "/api/v1/drain";
 
@@ -236,7 +236,7 @@ impl Change {
         ];
         match self {
             // The primary may be lost, or be another one at that time.
-            Failover { .. } | Switchover { at_unix_ms: Some(_), .. } => false,
+            Failover { .. } | Switchover { at_unix_ms: Some(_), .. } => reason == "already_done",
             RemoveNode { .. } => reason == "no_such_member",
             _ => HOLDING.contains(&reason),
         }

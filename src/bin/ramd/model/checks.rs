@@ -108,12 +108,16 @@ pub struct Checks {
     pub findings: Vec<Finding>,
 }
 
-/// The answer to [`PATH`]: also the checks that are too costly to repeat all the time.
+/// What a node finds on request, also by checks that are too costly to repeat all the time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Readiness {
     pub node_id: u32,
+    /// The time since these checks began.
+    pub age_ms: Option<u64>,
     #[serde(flatten)]
+    #[cfg_attr(test, schemars(skip))]
     pub checks: Checks,
     /// The nodes that this one could not follow.
     pub refused_by: Vec<u32>,

@@ -14,6 +14,7 @@ use super::state::Scheduled;
 use super::watch::Follower;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Cluster {
     /// `raft_cluster_id`.
@@ -54,6 +55,7 @@ pub struct Cluster {
     pub lacks_standbys: bool,
     /// What commits wait for, as the worker of the primary has measured it.
     #[serde(with = "by_name")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<CommitWait>"))]
     pub commit_wait: Option<CommitWait>,
     /// Whether each commit needs a standby in another zone.
     pub needs_zones: bool,
@@ -123,10 +125,13 @@ impl Cluster {
 
 /// How far a major upgrade is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MajorUpgrade {
     pub from: u32,
     pub to: u32,
+    /// As in `/api/v1/upgrade`.
+    #[cfg_attr(test, schemars(with = "String"))]
     pub phase: Phase,
     /// The node whose server keeps the old version as the way back.
     pub kept: Option<u32>,
@@ -137,6 +142,7 @@ pub struct MajorUpgrade {
 
 /// How far a rolling restart is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Restarting {
     /// The node whose server is due.
@@ -147,6 +153,7 @@ pub struct Restarting {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Upgrade {
     pub version: String,
@@ -155,6 +162,7 @@ pub struct Upgrade {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Verdict {
     pub writes: Writes,
@@ -169,6 +177,7 @@ pub struct Verdict {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Writes {
     /// A server accepts writes.
@@ -180,9 +189,11 @@ pub enum Writes {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SiteState {
     #[serde(with = "by_name")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<SiteRole>"))]
     pub role: Option<SiteRole>,
     pub generation: u64,
     /// The name of the other site; empty if only its archive is known.
@@ -198,12 +209,14 @@ impl SiteState {
     }
 }
 
-/// What ramd knows of the other site.
+/// What ramd knows of both sites.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SiteLink {
     /// The role of the other site; `None` if it does not answer.
     #[serde(with = "by_name")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<SiteRole>"))]
     pub other_role: Option<SiteRole>,
     /// Why the other site does not answer.
     pub error: String,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::by_name;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "EventKind"))]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// ramd did something.
@@ -16,6 +17,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Event {
     pub unix_ms: u64,
     pub kind: Kind,
@@ -30,13 +32,15 @@ pub struct Event {
     pub duration_ms: u64,
     /// How many times in a row the action failed in this way. `unix_ms` is the last time.
     pub count: u64,
-    /// The same for programs. Events that ramd 1.2 has stored get it from [`Event::with_value`].
+    /// The event for programs.
+    // Events that ramd 1.2 has stored get it from `Event::with_value`.
     #[serde(default)]
     pub value: Occurrence,
 }
 
 /// What an event says. A text in it is for people, and no program takes it apart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Occurrence {
     /// An action has succeeded. `loses_nothing`: the primary has all transactions of the server
@@ -56,7 +60,9 @@ pub enum Occurrence {
     },
     Failed,
     Postgres {
+        #[cfg_attr(test, schemars(with = "String"))]
         from: ServerState,
+        #[cfg_attr(test, schemars(with = "String"))]
         to: ServerState,
         reason: String,
     },
@@ -165,6 +171,7 @@ pub const UNACKNOWLEDGED: &str = "no client saw them succeed, unless it had set 
 pub const NO_LOSS: &str = ", which has all transactions of this server";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Mood {
     Good,
@@ -174,18 +181,19 @@ pub enum Mood {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Moment {
     pub unix_ms: u64,
     pub time: String,
     pub mood: Mood,
     pub text: String,
-    /// `move` for a change of the primary, otherwise [`Event::name`].
+    /// `move` for a change of the primary, otherwise the name of the event.
     #[serde(default)]
     pub kind: String,
     /// The node whose ramd has recorded it; `None` for an entry in the Raft log.
     #[serde(default)]
     pub node_id: Option<u32>,
-    /// A [`super::moves::Move`] or an [`Occurrence`].
+    /// A `Move` or an `Occurrence`.
     #[serde(default)]
     pub value: serde_json::Value,
 }

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Tells clusters of the same name apart ([`pgraft::cluster::Uuid::lineage`]). 0 is unknown: the
-/// node is no member yet.
+/// Tells clusters of the same name apart. A recovery keeps it. It is 0 while the node is no member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Lineage(pub u64);
 
 impl Lineage {

@@ -10,8 +10,9 @@ use super::checks::{Checks, LoginFailure};
 use super::named_standbys::NamedStandbys;
 use super::whole::optional_whole;
 
-/// JSON has the names of Patroni.
+/// These are the names of Patroni.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// The primary that the log names, or the leader of a standby site.
@@ -29,6 +30,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "MemberState"))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     Running,
@@ -77,6 +79,7 @@ pub enum Trouble {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Member {
     pub id: u32,
@@ -85,8 +88,10 @@ pub struct Member {
     pub state: State,
     /// The reason if the server does not do its work; may be empty.
     pub reason: String,
+    #[cfg_attr(test, schemars(skip))]
     pub trouble: Option<Trouble>,
     /// Why its own ramd cannot log in.
+    #[cfg_attr(test, schemars(skip))]
     pub login_failure: Option<LoginFailure>,
     pub host: Option<String>,
     pub port: Option<u16>,
@@ -122,6 +127,7 @@ pub struct Member {
     pub is_impaired: bool,
     /// Why the server would be a poor primary. pgraft reports this even if ramd cannot log in.
     #[serde(with = "by_name")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<Impairment>"))]
     pub impairment: Option<Impairment>,
     /// Whether its `postgresql_integration_enabled` is off.
     pub lacks_integration: bool,
@@ -265,6 +271,7 @@ impl Member {
 
 /// Some roles: those to change, or those that do not have their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RoleValues {
     #[serde(deserialize_with = "optional_whole")]

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::by_name;
 
-/// See [`cluster::Move`].
+/// A change of the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Move {
     pub epoch: u64,
@@ -16,18 +17,24 @@ pub struct Move {
     pub from: String,
     pub to_id: u32,
     pub to: String,
+    /// `silence` becomes `machine_down` or `cut_off` when the former primary returns.
     #[serde(with = "by_name")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<Cause>"))]
     pub cause: Option<Cause>,
     pub is_manual: bool,
     pub has_ended: bool,
+    /// The time without commits.
     pub outage_ms: Option<u64>,
     pub loss: Loss,
+    /// At least so much WAL was lost.
     pub lost_bytes: Option<u64>,
+    /// The former primary has saved the WAL of so many transactions.
     pub lost_transactions: Option<u64>,
     pub is_acknowledged: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Loss {
     Nothing,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "OperationState"))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     Running,
@@ -15,6 +16,7 @@ pub enum State {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Step {
     /// Since the start of the operation.
     pub after_ms: u64,
@@ -22,6 +24,7 @@ pub struct Step {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Operation {
     pub id: u64,
     /// The name of the change, such as `switchover`.

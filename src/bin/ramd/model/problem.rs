@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// From the least serious one on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// A plan mentions it.
@@ -25,8 +26,11 @@ pub enum Severity {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Finding {
+    /// For programs, such as `standby_refused`.
+    #[cfg_attr(test, schemars(with = "String"))]
     pub kind: Problem,
     pub severity: Severity,
     /// The name of a node, or `cluster`, unless the answer or `problem` says that.
@@ -222,7 +226,7 @@ problems! {
         say "Install the same packages on all servers.";
     MissingPackages(name, extensions) Fault
         "{name} lacks the extensions {extensions}, and ramd may not look into all databases"
-        say "Install the same packages on all servers, or grant CONNECT to the role of ramd.";
+        say "Install the same packages on all servers, or grant CONNECT to the user of ramd.";
     UnusableDatabase(name, oid, error) Outage
         "{name} cannot open the database with OID {oid}: {error}"
         say "Give it the locales and libraries that the other servers have.";
@@ -526,10 +530,10 @@ problems! {
     NoFunctions(error) Risk "ramd can neither repair servers nor execute commands: {error}"
         say "Run conf/role.sql on the primary. For another role, see docs/ramd.md#privileges.";
     RewindForbidden(missing) Risk
-        "a rewind would fail, because the role of ramd may not use {missing}"
+        "a rewind would fail, because the user of ramd may not use {missing}"
         say "Grant that on the primary, as conf/role.sql does.";
     CommandsForbidden(missing) Risk
-        "commands would fail, because the role of ramd may not use {missing}"
+        "commands would fail, because the user of ramd may not use {missing}"
         say "Run conf/role.sql on the primary. For another role, see docs/ramd.md#privileges.";
     NoSlotForCopy() Risk "all replication slots are in use, so this server cannot be copied"
         say "Drop a slot, or raise max_replication_slots.";

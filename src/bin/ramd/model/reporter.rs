@@ -14,6 +14,7 @@ use super::named_standbys::NamedStandbys;
 
 /// What a ramd knows about its own node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Reporter {
     pub node_id: u32,
@@ -24,13 +25,18 @@ pub struct Reporter {
     /// Why that view is too old, if it is.
     pub outdated: Option<String>,
     pub pgraft: Pgraft,
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, serde_json::Value>"))]
     pub postgres: Postgres,
+    #[cfg_attr(test, schemars(skip))]
     pub disk: Option<Disk>,
     /// The file system of `ramd_state_directory`.
+    #[cfg_attr(test, schemars(skip))]
     pub state_disk: Option<Disk>,
     /// The file system of `raft_data_dir`.
+    #[cfg_attr(test, schemars(skip))]
     pub raft_disk: Option<Disk>,
     pub has_full_tablespace: bool,
+    #[cfg_attr(test, schemars(skip))]
     pub checks: Checks,
     pub activity: Activity,
     pub keeps_vote: bool,
@@ -59,15 +65,19 @@ pub struct Reporter {
 
 /// pgraft's status page. Only `known`, `reason` and `boottime_ns` are set if it cannot be read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Pgraft {
     pub known: bool,
     pub reason: String,
     /// The kind of `reason`.
+    #[cfg_attr(test, schemars(skip))]
     pub trouble: Option<Trouble>,
     #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<NodeState, false>"))]
     pub state: Option<NodeState>,
     #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<RaftRole, false>"))]
     pub role: Option<RaftRole>,
     pub term: u64,
     pub leader_id: u32,
@@ -81,6 +91,7 @@ pub struct Pgraft {
     pub lease_left_ms: u64,
     pub last_error: String,
     /// Why the cluster has no primary, and what helps.
+    #[cfg_attr(test, schemars(skip))]
     pub no_primary: Option<(String, Help)>,
     /// The stopped node for whose WAL the cluster waits.
     pub awaited_id: Option<u32>,
@@ -90,6 +101,7 @@ pub struct Pgraft {
     pub server_problems: Vec<String>,
     /// What makes the server a poor primary.
     #[serde(with = "by_name")]
+    #[cfg_attr(test, schemars(with = "by_name::Name<Impairment>"))]
     pub impairment: Option<Impairment>,
     pub lacks_confirmed_wal: bool,
     /// The cluster version that this node has applied, and the latest one that it supports, such as
@@ -149,6 +161,7 @@ pub struct Postgres {
 
 /// What ramd is doing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Activity {
     /// `watch`, `wait`, `start`, `stop`, `restart`, `rewind`, `clone`, `join`, `upgrade`.
@@ -160,6 +173,7 @@ pub struct Activity {
     /// The error of the last action; empty if it succeeded.
     pub last_error: String,
     /// Its kind.
+    #[cfg_attr(test, schemars(skip))]
     pub trouble: Option<Trouble>,
 }
 

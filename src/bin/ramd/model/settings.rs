@@ -89,6 +89,7 @@ pub fn lines(heading: &str, values: &Value) -> String {
 
 /// A setting that must not be lower on a standby than on its primary.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Limit {
     /// The value in the configuration files of this server.
     pub configured: u32,

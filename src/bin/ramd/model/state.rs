@@ -69,6 +69,7 @@ pub struct State {
 
 /// A change that a user has planned for later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Scheduled {
     /// `switchover`, or `resume` of automatic failover.

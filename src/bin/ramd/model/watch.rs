@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::lineage::Lineage;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Watch {
     pub state: State,
@@ -26,7 +27,7 @@ pub struct Watch {
     pub generation: u64,
     /// Rises when the log of this site names a primary.
     pub epoch: u64,
-    /// In the state `Leaving`, the number that a follower returns when it has paused its clients.
+    /// In the state `leaving`, the value for the parameter `paused_for`.
     pub announcement: u32,
     /// The servers are stopped for a major upgrade, so clients should go on waiting.
     pub is_upgrading: bool,
@@ -48,8 +49,9 @@ pub struct Followed {
     pub servers: Vec<String>,
 }
 
-/// In the order in which the answers of standbys count.
+// In the order in which the answers of standbys count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "WatchState"))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     /// No server accepts writes.
@@ -65,6 +67,7 @@ pub enum State {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Server {
     pub id: u32,
@@ -75,6 +78,7 @@ pub struct Server {
 
 /// A program that pauses its clients before a switchover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Follower {
     pub name: String,

@@ -117,7 +117,7 @@ fn parse(json: &str) -> Result<ServerInfo, SqlError> {
         .map_err(|error| SqlError::Local(format!("unexpected answer of the server: {error}")))?;
     // Without that privilege, the views of replication look as if no standby streamed.
     if !info.may_monitor {
-        return Err(SqlError::Local("the role of ramd lacks the privileges of pg_monitor".into()));
+        return Err(SqlError::Local("the user of ramd lacks the privileges of pg_monitor".into()));
     }
     let connected = info.standbys.iter().filter(|it| it.state == "streaming");
     let connected = Vec::from_iter(connected.map(|it| it.name.as_str()));

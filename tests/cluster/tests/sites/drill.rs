@@ -16,8 +16,10 @@ fn a_drill_archives_nothing_and_is_given_up_although_both_sites_fail_over() {
     with_sites("drill-role", options, |east, west| {
         [&*west, &*east].iter().try_for_each(|it| it.cluster.make_folder("archive").map(drop))?;
         east.refuses(DRILL, "is not a standby site")?;
-        west.refuses(END, "is not in a drill")?;
+        west.has_done(END, "is not in a drill")?;
         west.first().change(DRILL)?;
+        west.has_done(DRILL, "is in a drill")?;
+        east.refuses(END, "is not in a drill")?;
         west.write(8)?;
         west.first().await_output(&["site", "status"], "site west: drill")?;
         west.refuses(FORCE, "site west is in a drill")?;

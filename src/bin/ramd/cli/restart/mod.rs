@@ -198,7 +198,10 @@ impl Restart<'_> {
             let answer = self.client.only(standby.api_url.as_ref()?).get(checks::PATH).ok()?;
             serde_json::from_value(answer.body).ok()
         };
-        if self.is_single || standby.state != State::Streaming || !keeps_refusing(primary.id, ask) {
+        if self.is_single
+            || standby.state != State::Streaming
+            || !keeps_refusing(primary.id, None, ask)
+        {
             return Ok(());
         }
         let (name, primary) = (&standby.name, &primary.name);

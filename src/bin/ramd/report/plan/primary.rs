@@ -111,6 +111,10 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
     if let Some(candidate) = candidate {
         let candidate = match find_member(page, candidate)? {
             member if member.id == primary.id && runs_as_standby(page, primary) => member,
+            member if member.id == primary.id && !is_lost => {
+                let message = format!("{} {}", name(member), Obstacle::IsPrimary);
+                return Err(ApiError::new(412, "already_done", message));
+            }
             member if returns(&member) => member,
             member if is_lost && lacks_only_logins(&Member::new(status, page, member)) => member,
             _ => find_candidate(status, page, candidate)?,

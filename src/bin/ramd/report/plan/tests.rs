@@ -95,6 +95,8 @@ fn requests_with_wrong_assumptions_are_refused() {
     assert_eq!(refused(&switchover(Some("2"), None), &status), (412, "not_the_primary"));
     assert_eq!(refused(&switchover(None, Some("9")), &status), (412, "no_such_member"));
     assert_eq!(refused(&switchover(None, Some("node1")), &status), (412, "already_primary"));
+    let failover = Change::Failover { candidate: Some(NodeName("node1".into())) };
+    assert_eq!(refused(&failover, &status), (412, "already_done"));
     let to_2 = switchover(None, Some("2"));
     let (any, pause) = (switchover(None, None), Change::Pause { duration_ms: None });
     let hear_leader_only: Situation = |page| {

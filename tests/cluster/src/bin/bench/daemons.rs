@@ -16,6 +16,10 @@ pub trait Daemons {
     fn start(&mut self, node: &Node) -> Result<()>;
     /// Moves the primary, and waits for the end of that.
     fn switch_over(&self, from: &Node, to: u32) -> Result<()>;
+    /// Requests a new copy for a standby.
+    fn reinit(&self, primary: &Node, standby: u32) -> Result<()> {
+        primary.change(&["reinit", &standby.to_string(), "--yes"]).map(drop)
+    }
     /// Makes the former primary work again, or waits for that.
     fn repair(&self, _cluster: &mut Cluster, _old: u32) -> Result<()> {
         Ok(())

@@ -85,7 +85,8 @@ fn measure_on(
     for &(load, what) in loads.iter().filter(|it| it.0 != Load::Backlog || name == THIS_BUILD) {
         for kills in kills.iter().copied().filter(|kills| !kills || load != Load::Backlog) {
             let event = if kills { Event::KillNode } else { Event::Switchover };
-            let mut series = Series { cluster, daemons, event, count: 2, period: HEARTBEAT };
+            let count = if loads.len() == 1 { 5 } else { 1 };
+            let mut series = Series { cluster, daemons, event, count, period: HEARTBEAT };
             let outages = series.measure(Kind::Unheld, |cluster, old| begin(cluster, old, load))?;
             let texts = Vec::from_iter(outages.iter().map(|it| describe(it, kills)));
             let event = if kills { "whole node killed" } else { "switchover" };

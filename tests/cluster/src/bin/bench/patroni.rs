@@ -98,6 +98,13 @@ impl Patroni {
         Ok(patroni)
     }
 
+    /// Runs `patronictl` without its questions.
+    fn control(&self, node: &Node, command: &[&str]) -> Result<()> {
+        let file = node.place.folder.join("patroni.yml").display().to_string();
+        let arguments = [&["-c", &file], command, &["--force"]].concat();
+        node.account.run(self.program.with_file_name("patronictl"), &arguments).map(drop)
+    }
+
     fn spawn(&self, node: &Node) -> Result<Child> {
         let folder = &node.place.folder;
         let log = || {
@@ -114,10 +121,11 @@ impl Patroni {
 
 impl Daemons for Patroni {
     fn switch_over(&self, from: &Node, to: u32) -> Result<()> {
-        let (file, to) = (from.place.folder.join("patroni.yml"), format!("node{to}"));
-        let arguments =
-            ["-c", &file.to_string_lossy(), "switchover", "--force", "--candidate", &to];
-        from.account.run(self.program.with_file_name("patronictl"), &arguments).map(drop)
+        self.control(from, &["switchover", "--candidate", &format!("node{to}")])
+    }
+
+    fn reinit(&self, primary: &Node, standby: u32) -> Result<()> {
+        self.control(primary, &["reinit", "bench", &format!("node{standby}")])
     }
 
     fn kill(&mut self, node: &Node) {
