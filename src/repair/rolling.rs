@@ -298,6 +298,12 @@ impl Turn<'_> {
         self.end(&message, hint, false)
     }
 
+    /// The restart of a primary in place is completed first. The server may be stopping, and
+    /// without the pause a standby would replace it, which empties unlogged tables.
+    fn is_to_cancel(&self) -> bool {
+        self.record.is_canceled && self.record.pause.is_none()
+    }
+
     fn cancel(&mut self) -> Next<()> {
         self.refuse(format!("the restart was canceled at {}", self.name), "")
     }
@@ -317,7 +323,7 @@ impl Turn<'_> {
             Ok(())
         } else if self.record.failure.is_some() {
             self.end_pause().and_then(|()| self.write())
-        } else if self.record.is_canceled {
+        } else if self.is_to_cancel() {
             self.cancel()
         } else if self.view.server(self.task.node).is_none() {
             self.refuse(format!("{name} was removed from the cluster"), "Repeat the command.")
@@ -371,7 +377,7 @@ impl Turn<'_> {
         };
         if is_done && !bugs::on(Bug::RestartRepeated) {
             return self.enter(Phase::Returning);
-        } else if self.record.is_canceled && view.postmaster.is_some() {
+        } else if self.is_to_cancel() && view.postmaster.is_some() {
             return self.cancel();
         } else if let Some((why, hint)) = self.obstacle() {
             return self.refuse(why, hint);
@@ -462,8 +468,7 @@ impl Turn<'_> {
                 self.finish()
             }
             Kind::Switchover if is_back => self.finish(),
-            // A primary that is restarted in place was promised that it keeps its role.
-            _ if self.record.is_canceled && self.record.pause.is_none() => self.cancel(),
+            _ if self.is_to_cancel() => self.cancel(),
             _ if keeps_failing || self.timers.phase_has_lasted(RESTART_MS) => self.give_up(),
             _ => Ok(()),
         }

@@ -8,13 +8,10 @@ use std::fs;
 use pgrx::pg_sys;
 
 use crate::pg::{facts, guc};
-use crate::protection::is_local;
+use crate::protection::{CERTIFICATE_FILE, is_local};
 use crate::storage::replace_file;
 use crate::tls::Identity;
 
-/// The key and the certificate of a server that has none of its own. Backups, copies and rewinds
-/// leave this directory out, so the key never reaches another machine.
-const FILE: &CStr = c"pg_stat_tmp/pgraft.pem";
 const NAMES: [&CStr; 2] = [c"ssl_cert_file", c"ssl_key_file"];
 
 /// Must run in the postmaster while it preloads libraries. PostgreSQL sets TLS up after that.
@@ -42,7 +39,7 @@ fn turn_on() -> Result<(), Box<dyn Error>> {
     let path = |name| guc::data_directory().join(facts::setting_named(name));
     if NAMES.into_iter().all(|name| facts::is_default(name) && !path(name).exists()) {
         create()?;
-        NAMES.into_iter().for_each(|name| set_default(name, FILE));
+        NAMES.into_iter().for_each(|name| set_default(name, CERTIFICATE_FILE));
     }
     if is_on() {
         return Ok(());
@@ -64,7 +61,7 @@ fn create() -> Result<(), Box<dyn Error>> {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "pgraft");
     let text = params.self_signed(&key)?.pem() + &key.serialize_pem();
-    let file = guc::data_directory().join(FILE.to_str()?);
+    let file = guc::data_directory().join(CERTIFICATE_FILE.to_str()?);
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     match replace_file(&file, text, 0o600) {
         // On a full disk, the key of the previous start serves again.

@@ -11,7 +11,11 @@ use crate::repair::{caught, refuse};
 impl Sites {
     pub(super) fn plan_drill(&self) -> Next<String> {
         let (own, name) = (&self.own, &self.own.name);
-        if own.site.role != SiteRole::Standby {
+        if own.site.role == SiteRole::Promoting {
+            let hint =
+                "If a promotion or a drill was interrupted, first run `pgraftctl site demote`.";
+            return refuse(format!("site {name} is being promoted"), hint);
+        } else if own.site.role != SiteRole::Standby {
             return refuse(format!("site {name} is not a standby site"), "");
         } else if !own.roles.is_candidate() {
             let why = "the roles allow no running server here to be promoted";

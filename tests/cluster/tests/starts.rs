@@ -55,7 +55,9 @@ fn a_node_starts_although_a_power_cut_has_emptied_its_small_files() {
         let node = cluster.node(3);
         let of_server = ["postmaster.pid", "postmaster.opts", "pgraft.state", "pgraft.failure"];
         let of_ramd = std::fs::read_dir(node.ramd_state()).unwrap().map(|it| it.unwrap().path());
-        for file in of_server.map(|name| node.data().join(name)).into_iter().chain(of_ramd) {
+        let of_socket = node.place.folder.join(format!(".s.PGSQL.{}.lock", node.place.pg_port));
+        let of_server = of_server.map(|name| node.data().join(name));
+        for file in of_server.into_iter().chain(of_ramd).chain([of_socket]) {
             if !file.is_dir() {
                 node.account.write_file(&file, "")?;
             }
@@ -115,5 +117,27 @@ fn a_data_directory_that_is_a_mount_point_is_replaced_by_a_copy() {
         node.change(&["switchover", "--to", "3", "--yes"])?;
         node.change(&["reinit", "1", "--yes"])?;
         node.await_output(&["doctor"], "No problems found")
+    });
+}
+
+#[test]
+fn a_server_starts_although_another_program_of_its_user_has_got_its_pid() {
+    with(formed("starts-pid"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[2]);
+        let node = cluster.node(3);
+        // Nobody can look into a process whose program is unreadable. The same is true of one that
+        // has changed its user, such as PgBouncer.
+        let program = node.place.folder.join("pooler").display().to_string();
+        node.account.run("/usr/bin/install", &["-m", "111", "/bin/sleep", &program])?;
+        let mut other = node.account.command(&program).arg("120").spawn().unwrap();
+        let file = node.data().join("postmaster.pid");
+        let text = std::fs::read_to_string(&file).unwrap();
+        let (_, rest) = text.split_once('\n').unwrap();
+        node.account.write_file(&file, &format!("{}\n{rest}", other.id()))?;
+        ramds[2] = node.start_ramd()?;
+        let outcome = cluster.node(1).await_healthy_cluster();
+        other.kill().and_then(|()| other.wait()).unwrap();
+        outcome
     });
 }

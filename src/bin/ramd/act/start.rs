@@ -1,7 +1,7 @@
 //! Executes the steps of a start. [`pgraft::repair::start`] chooses them.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
@@ -25,7 +25,7 @@ use crate::base::place::LOST_AND_FOUND;
 use crate::base::program::Program;
 use crate::model::reporter::Disk;
 use crate::observe::configuration::{self, loads_pgraft};
-use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
+use crate::observe::server::{Server, may_be_hidden_server, parse_pid_file, works_in};
 use crate::observe::sql::Target;
 use crate::observe::{archive, checkpoint, control_data, histories, rollback, server_log};
 
@@ -63,7 +63,7 @@ impl<'a> Starter<'a> {
             Step::Check(it) => check(daemon, server, it),
             Step::Mend(it) => mend(daemon, server, it).inspect_err(|error| log::warn!("{error}")),
             Step::EndOrphans => control::end_orphans(daemon, server),
-            Step::RemoveLockFiles => remove_stale_lock_files(daemon),
+            Step::RemoveLockFiles => remove_stale_lock_files(daemon, server),
             Step::Setup => return facts.setups.add(Result::Ok(setup(daemon))),
             Step::AskOtherSite => generation::check(daemon).map(drop),
             Step::IsBehindArchive => {
@@ -236,8 +236,7 @@ fn mend_directories(daemon: &Daemon, server: &Server, raft: &Path) -> Result<()>
         let _ = fs::remove_dir(lost_and_found);
     }
     // A reboot empties /run and /tmp.
-    let sockets = configuration::value(&daemon.settings, server, "unix_socket_directories");
-    let sockets = next_start::socket_directories(server, &sockets.unwrap_or_default());
+    let sockets = socket_directories(daemon, server);
     let create = |dir: &Path| fs::create_dir(dir).map_err(Error::file("create", dir));
     let sockets = sockets.iter().filter(|dir| !dir.exists()).try_for_each(|dir| create(dir));
     let mut own =
@@ -246,6 +245,11 @@ fn mend_directories(daemon: &Daemon, server: &Server, raft: &Path) -> Result<()>
     (files::make_private(data, 0o027).and(files::make_private(raft, 0o022)))
         .and(own.try_for_each(|dir| files::create_dir(&dir)))
         .and(sockets)
+}
+
+fn socket_directories(daemon: &Daemon, server: &Server) -> Vec<PathBuf> {
+    let list = configuration::value(&daemon.settings, server, "unix_socket_directories");
+    next_start::socket_directories(server, &list.unwrap_or_default())
 }
 
 /// Fails if `pg_wal` is a link to a directory without segments, except in a restored backup. A
@@ -280,20 +284,25 @@ pub fn check_pgraft_files(daemon: &Daemon) -> Result<()> {
 /// PostgreSQL does not start while any process has the pid in them, and pids are reused, above all
 /// after a reboot. The files are stale, because no process of the server remains. They are kept if
 /// the process works in the data directory, or may do so.
-fn remove_stale_lock_files(daemon: &Daemon) -> Result<()> {
+fn remove_stale_lock_files(daemon: &Daemon, server: &Server) -> Result<()> {
     let pid_file = daemon.settings.data.join("postmaster.pid");
-    // A power cut leaves such a file. A server that is starting fills it at once.
-    let is_blank = || fs::read(&pid_file).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0));
-    if !wait_until(daemon, BLANK_LOCK_TIMEOUT, || !is_blank()) && !daemon.is_exiting() {
-        log::warn!("removing empty lock file \"{}\"", pid_file.display());
-        return files::remove(&pid_file);
+    let port = configuration::value(&daemon.settings, server, "port").unwrap_or_default();
+    let name = format!(".s.PGSQL.{port}.lock");
+    let of_sockets = socket_directories(daemon, server).into_iter().map(|dir| dir.join(&name));
+    for file in of_sockets.chain([pid_file.clone()]) {
+        // A power cut leaves such a file. A server that is starting fills it at once.
+        let is_blank = || fs::read(&file).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0));
+        if !wait_until(daemon, BLANK_LOCK_TIMEOUT, || !is_blank()) && !daemon.is_exiting() {
+            log::warn!("removing empty lock file \"{}\"", file.display());
+            files::remove(&file)?;
+        }
     }
     let text = fs::read_to_string(&pid_file).unwrap_or_default();
     let Some(pid) = first_pid(&text).filter(|pid| pid_in_use(*pid)) else { return Ok(()) };
     if works_in(pid, &daemon.settings.data) {
         return Err(Error::ForeignProcess { pid, pid_file });
     }
-    if is_hidden(pid) {
+    if may_be_hidden_server(pid) {
         // PostgreSQL removes the files itself if the process belongs to another user.
         return Ok(());
     }

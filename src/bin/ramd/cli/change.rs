@@ -221,7 +221,11 @@ fn follow(client: &Client, begun: Answer, as_json: bool) -> Result<Operation, Fa
         };
         // A restarted ramd does not know the operation.
         let operation = answer.data::<OneOperation>()?.operation;
-        let operation = operation.ok_or_else(|| Failure::new(Exit::NoAnswer, answer.message()))?;
+        let lost = || {
+            Failure::new(Exit::NoAnswer, "the outcome is unknown, because ramd was restarted")
+                .hint("See `pgraftctl status`.")
+        };
+        let operation = operation.ok_or_else(lost)?;
         for step in operation.steps.iter().skip(printed).filter(|_| !as_json) {
             progress.show("");
             notice!("{:>8.3} s  {}", step.after_ms as f64 / 1000.0, step.text);

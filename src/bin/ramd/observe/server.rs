@@ -170,10 +170,12 @@ pub fn works_in(pid: i32, folder: &Path) -> bool {
     }
 }
 
-/// Whether ramd may not look into the process: it belongs to another user, or has capabilities that
-/// ramd lacks.
-pub fn is_hidden(pid: i32) -> bool {
+/// Whether ramd may not look into the process, and its name does not rule out that it is a server.
+/// Such a process belongs to another user, has changed its user, or has more capabilities.
+pub fn may_be_hidden_server(pid: i32) -> bool {
     fs::metadata(format!("/proc/{pid}/cwd")).is_err_and(|error| error.kind() == PermissionDenied)
+        && !fs::read_to_string(format!("/proc/{pid}/comm"))
+            .is_ok_and(|name| !["postgres\n", "postmaster\n"].contains(&name.as_str()))
 }
 
 fn identity(path: &Path) -> std::io::Result<(u64, u64)> {

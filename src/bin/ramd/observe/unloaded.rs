@@ -9,6 +9,7 @@ use std::time::Duration;
 use pgraft::cluster::settings::{SETTINGS_MAX, is_setting};
 use pgraft::config::SecuritySettings;
 use pgraft::config_files::{Syntax, Tree, with_included};
+use pgraft::protection::CERTIFICATE_FILE;
 use pgraft::server::auto_conf;
 
 use super::configuration::main_files;
@@ -59,6 +60,8 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     let mut files = with_included(values.next()?.into(), Syntax::Settings);
     files
         .extend(values.by_ref().take(2).flat_map(|file| with_included(file.into(), Syntax::Rules)));
+    // pgraft writes this file after the server has read its settings, and before it loads the file.
+    let values = values.filter(|file| file.as_bytes() != CERTIFICATE_FILE.to_bytes());
     let in_use = Vec::from_iter(values.map(|file| settings.data.join(file)));
     files.extend(in_use.clone());
     files.extend([settings.data.join(auto_conf::FILE), settings.pgraft_config.clone()]);

@@ -203,6 +203,13 @@ impl World {
         match step {
             Step::Write(_) if log.restart.serial != *serial => return busy("it has changed"),
             Step::Write(record) => {
+                let is_early = record.failure.as_ref().is_some_and(|it| !it.is_timeout);
+                assert!(
+                    !(is_early && record.is_canceled && view.unix_ms < watch.in_place_ms)
+                        || log.restart.pause.is_none()
+                        || self.machines[log.named].takes_clients(),
+                    "a primary that is restarted in place keeps its role: m{at} cancels the pause"
+                );
                 if record.failure.is_some() || !matches!(record.phase, Phase::Begun(_)) {
                     watch.in_place_ms = 0;
                 }

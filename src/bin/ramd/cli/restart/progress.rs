@@ -40,8 +40,11 @@ pub fn cancel(how: &How) -> Result<Exit, Failure> {
     }
     let done = change::execute_quietly(&client, &Change::CancelRestart {})?;
     output::changed(true);
-    let deadline = Instant::now() + TIMEOUT;
+    let (deadline, mut notice_at) = (Instant::now() + TIMEOUT, Some(Instant::now() + SILENCE));
     loop {
+        if notice_at.take_if(|at| Instant::now() >= *at).is_some() {
+            notice!("still waiting for the server whose restart has begun");
+        }
         match last(&client) {
             Ok(Some(record)) if record.task().is_none() => {
                 output::report(&record);
