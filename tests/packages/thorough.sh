@@ -67,13 +67,13 @@ unset PAGE
 
 step "removing the packages from db3"
 server=$(postmaster 3)
-run_page 1 4 1
-run_page 3 4 2
+run_page 1 "Remove pgraft" 1
+run_page 3 "Remove pgraft" 2
 [ "$(sql 3 "SELECT count(*) FROM orders")" = 4 ]
 [ "$(postmaster 3)" = "$server" ]
 on 3 test -s /etc/pgraft/pgraft.conf
 on 3 sed -i '/^shared_preload_libraries/d' /etc/postgresql/17/main/conf.d/pgraft.conf
-run_page 3 4 3
+run_page 3 "Remove pgraft" 3
 wait_until "PostgreSQL runs without pgraft" sql 3 "SELECT count(*) FROM orders"
 on 3 apt-get purge --yes pgraft
 on 3 sh -c "[ ! -e /etc/pgraft ] && [ ! -e /var/lib/pgraft ]"

@@ -61,7 +61,7 @@ fn cluster(status: &Status, page: &Page) -> Vec<Metric> {
         gauge(
             "ramd_cluster_healthy_nodes",
             healthy,
-            "Members that respond and have the expected role",
+            "Members that respond, and are primary or standby as expected",
         ),
         gauge("ramd_cluster_primary_node", primary, "Node id of the primary in the Raft log, or 0"),
         flag("ramd_cluster_has_quorum", page.has_quorum, "Whether this node can reach a majority"),
@@ -140,7 +140,7 @@ fn site(site: &SiteState) -> impl Iterator<Item = Metric> + use<> {
     let (has_problem, flag) = (site.problem().is_some(), Metric::flag);
     let always = [
         flag("ramd_site_standby", site.follows(), "Whether this is the standby site"),
-        flag("ramd_site_problem", has_problem, "Whether the sites lack contact, or have one role"),
+        flag("ramd_site_problem", has_problem, "Whether the sites lack contact, or both or none of them accept writes"),
     ];
     let help = "Known WAL of the primary site that the standby site lacks";
     let bytes = known("ramd_site_lag_bytes", site.link.lag_bytes.map(|lag| lag as f64), help);

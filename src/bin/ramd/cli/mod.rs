@@ -194,7 +194,7 @@ pub enum Command {
         #[command(flatten)]
         how: How,
     },
-    /// Pause automatic failover on all nodes
+    /// Pause automatic failover, starts and repairs on all nodes
     Pause {
         /// Resume it after this time, such as 90m or 1h.
         #[arg(long = "for", value_name = "DURATION", value_parser = times::parse_duration)]
