@@ -1,4 +1,4 @@
-//! The timelines of the last drill of a standby site. Both sites have reserved their numbers, so
+//! The timelines of the drills of a standby site. Both sites have reserved their numbers, so
 //! WAL on them is known to be that of a test, also before the log is known, and long afterwards.
 
 use std::fs;
@@ -7,32 +7,33 @@ use std::path::Path;
 
 use crate::timeline_history::is_placeholder;
 
-/// The file in the data directory with the first and the last timeline.
+/// The file in the data directory. Each line has the first and the last timeline of a drill.
 pub const FILE: &str = "pgraft.drill";
 
-/// The timelines of the last drill. The default has none.
+/// The timelines of all drills. A server may miss the end of one, and be down during the next.
 #[derive(Clone, Debug, Default)]
-pub struct Drill(pub Option<RangeInclusive<u32>>);
+pub struct Drill(pub Vec<RangeInclusive<u32>>);
 
 impl Drill {
-    /// The text of [`FILE`].
-    pub fn text(first: u32, last: u32) -> String {
-        format!("{first} {last}\n")
+    /// The text of [`FILE`] with a new drill, or with a new end of the last one.
+    pub fn text_with(&self, first: u32, last: u32) -> String {
+        let earlier = self.0.iter().filter(|it| *it.start() != first).cloned();
+        earlier.chain([first..=last]).map(|it| format!("{} {}\n", it.start(), it.end())).collect()
     }
 
     /// Reads the file of this data directory.
     pub fn of(data: &Path) -> Drill {
         let text = fs::read_to_string(data.join(FILE)).unwrap_or_default();
-        let numbers = text.trim().split_once(' ');
-        Drill(numbers.and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?)))
+        let range = |(first, last): (&str, &str)| Some(first.parse().ok()?..=last.parse().ok()?);
+        Drill(text.lines().filter_map(|line| range(line.split_once(' ')?)).collect())
     }
 
-    /// Whether this timeline belongs to the drill.
+    /// Whether this timeline belongs to a drill.
     pub fn has(&self, timeline: u32) -> bool {
-        self.0.as_ref().is_some_and(|timelines| timelines.contains(&timeline))
+        self.0.iter().any(|timelines| timelines.contains(&timeline))
     }
 
-    /// Whether the drill has written this file of a WAL directory. The placeholders for its
+    /// Whether a drill has written this file of a WAL directory. The placeholders for its
     /// timelines come from later promotions, and a restore needs them. `present` is the timeline
     /// of the server, or 0.
     pub fn has_written(&self, wal: &Path, name: &str, present: u32) -> bool {
@@ -41,7 +42,7 @@ impl Drill {
                 && fs::read_to_string(wal.join(name)).is_ok_and(|text| is_placeholder(&text))
         };
         let timeline = name.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
-        match self.0.is_some() && (name.ends_with(".partial") || is_placeholder()) {
+        match !self.0.is_empty() && (name.ends_with(".partial") || is_placeholder()) {
             true if self.has(present) => true,
             true if name.ends_with(".history") => false,
             _ => timeline.is_some_and(|timeline| self.has(timeline)),
@@ -59,7 +60,10 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(data.path().join(name), text).unwrap();
         assert!(!Drill::of(data.path()).has(3));
-        write(FILE, &Drill::text(3, 12));
+        for (first, last) in [(3, 12), (30, 39), (30, 40)] {
+            write(FILE, &Drill::of(data.path()).text_with(first, last));
+        }
+        assert_eq!(Drill::of(data.path()).0, [3..=12, 30..=40]);
         write("00000003.history", "1\t0/3000000\tno recovery target specified\n");
         write("00000002.history", &placeholder(2));
         write("00000004.history", &placeholder(4));

@@ -159,7 +159,7 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
             (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
         let facts = Facts {
             holds_subscriptions: case.has("held"),
-            drill: pgraft::drill::Drill(case.has("on_drill").then_some(1..=10)),
+            drill: pgraft::drill::Drill(Vec::from_iter(case.has("on_drill").then_some(1..=10))),
             has_archive: case.has("archive"),
             ..facts
         };

@@ -9,7 +9,7 @@ use crate::pg::{facts, guc};
 use crate::server::DesiredState;
 use crate::storage::{StorageError, replace_data_file};
 
-fn last() -> Drill {
+fn known() -> Drill {
     Drill::of(&guc::data_directory())
 }
 
@@ -18,11 +18,11 @@ fn last() -> Drill {
 pub(in crate::pg) fn note(desired: &DesiredState) -> Result<(), StorageError> {
     let path = guc::data_directory().join(FILE);
     match (desired.drill, desired.real_timeline) {
-        (Some((first, end)), _) if !(last().has(first) && last().has(end)) => {
-            return replace_data_file(&path, Drill::text(first, end));
+        (Some((first, end)), _) if !(known().has(first) && known().has(end)) => {
+            return replace_data_file(&path, known().text_with(first, end));
         }
         // The next observation tries again.
-        (None, Some(timeline)) if last().has(timeline) => drop(fs::remove_file(path)),
+        (None, Some(timeline)) if known().has(timeline) => drop(fs::remove_file(path)),
         _ => {}
     }
     Ok(())
@@ -30,10 +30,10 @@ pub(in crate::pg) fn note(desired: &DesiredState) -> Result<(), StorageError> {
 
 /// Whether this server is on the timeline of a drill.
 pub(in crate::pg) fn is_running() -> bool {
-    last().has(facts::timeline())
+    known().has(facts::timeline())
 }
 
 /// Whether a drill has written this file of `pg_wal`.
 pub(in crate::pg) fn has_written(name: &str) -> bool {
-    last().has_written(Path::new("pg_wal"), name, facts::timeline())
+    known().has_written(Path::new("pg_wal"), name, facts::timeline())
 }

@@ -197,7 +197,7 @@ pub struct Facts {
     pub holds_subscriptions: bool,
     /// Whether this server has a `restore_command`.
     pub has_archive: bool,
-    /// The timelines of the last drill of this site.
+    /// The timelines of the drills of this site.
     pub drill: Drill,
     /// For [`Step::Ask`] and [`Step::Await`].
     pub views: Answers<SiteView>,

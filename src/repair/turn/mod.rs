@@ -293,7 +293,7 @@ impl Turn {
         if self.prepare(Goal::Copy, REASON)?.1.stage == Stage::Replacing {
             self.facts.run(super::Step::Swap)?;
         }
-        if !self.facts.ask(Question::HasData)?? {
+        if !self.facts.ask(Question::HasData)?? || self.facts.holds(Question::LacksControl)? {
             copy(self)?;
         }
         loop {

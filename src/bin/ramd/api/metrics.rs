@@ -140,7 +140,11 @@ fn site(site: &SiteState) -> impl Iterator<Item = Metric> + use<> {
     let (has_problem, flag) = (site.problem().is_some(), Metric::flag);
     let always = [
         flag("ramd_site_standby", site.follows(), "Whether this is the standby site"),
-        flag("ramd_site_problem", has_problem, "Whether the sites lack contact, or both or none of them accept writes"),
+        flag(
+            "ramd_site_problem",
+            has_problem,
+            "Whether the sites lack contact, or both or none of them accept writes",
+        ),
     ];
     let help = "Known WAL of the primary site that the standby site lacks";
     let bytes = known("ramd_site_lag_bytes", site.link.lag_bytes.map(|lag| lag as f64), help);

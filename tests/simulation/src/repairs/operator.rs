@@ -95,6 +95,9 @@ impl World {
         let site = self.machines[at].site;
         let others = self.members(1 - site);
         let is_paired = self.logs.iter().all(|log| !log.site.other.is_empty());
+        // Without a check, nothing keeps the only real primary from following a drill
+        // (docs/guarantees.md).
+        let force = force && self.logs[1 - site].site.role != SiteRole::Drill;
         let follow = (!is_paired).then(|| address(self.random.pick(&others)));
         self.command(at, SiteChange::Demote { follow, archive_only: false, force });
     }
@@ -103,7 +106,7 @@ impl World {
         self.note(|| format!("{change:?} at m{at} of {}", NAMES[self.machines[at].site]));
         self.stats.wishes += 1;
         let servers = self.members(self.machines[at].site).into_iter().map(address).collect();
-        let drill = Drill(self.rules.drills.last().cloned());
+        let drill = Drill(self.rules.drills.clone());
         let facts = Facts { servers, drill, unix_ms: self.now_ms, ..Facts::default() };
         self.operator.commands.push(Command { at, change, facts, since_ms: self.now_ms });
     }

@@ -1,6 +1,8 @@
 //! The thread of ramd that executes a rolling restart, and the rules for that.
 
-use pgraft::repair::rolling::{self, Facts, Kind, Phase, RESTART_MS, Restart, Server, Step};
+use pgraft::repair::rolling::{
+    self, Facts, Failure, Kind, Phase, RESTART_MS, Restart, Server, Step,
+};
 use pgraft::repair::rolling::{Task, Timers, View};
 use pgraft::repair::turn::{Command, Event};
 use pgraft::repair::{Cause, Fault, Halt, Known};
@@ -203,9 +205,9 @@ impl World {
         match step {
             Step::Write(_) if log.restart.serial != *serial => return busy("it has changed"),
             Step::Write(record) => {
-                let is_early = record.failure.as_ref().is_some_and(|it| !it.is_timeout);
+                let is_cancel = |it: &Failure| it.message.starts_with("the restart was canceled");
                 assert!(
-                    !(is_early && record.is_canceled && view.unix_ms < watch.in_place_ms)
+                    !(record.failure.iter().any(is_cancel) && view.unix_ms < watch.in_place_ms)
                         || log.restart.pause.is_none()
                         || self.machines[log.named].takes_clients(),
                     "a primary that is restarted in place keeps its role: m{at} cancels the pause"

@@ -46,8 +46,11 @@ fn refusals(plan: &mut Plan, change: &Change, inventory: &Inventory) -> Result<(
     let is_now = matches!(change, Change::Switchover { at_unix_ms: None, .. });
     // The report of a start may be outdated.
     let is_repaired = |it: &&Member| !it.is_up() && it.repair.is_some() && !it.is_starting;
-    // A primary that is restarted during a pause was promised that it keeps its role.
-    let restarting = cluster.primary().filter(|it| it.is_restarting && cluster.pause);
+    // A primary that is restarted during a pause was promised that it keeps its role. The log
+    // knows of that even if the ramd of the primary is down.
+    let is_due = |it: &Member| cluster.restart.is_some_and(|restart| restart.node_id == it.id);
+    let restarting =
+        cluster.primary().filter(|it| (it.is_restarting || is_due(it)) && cluster.pause);
     if plan.executor == Executor::CancelCopy && !inventory.is_copy_requested {
         let hint = "ramd has begun this repair by itself. To interrupt it, stop ramd.";
         refused(

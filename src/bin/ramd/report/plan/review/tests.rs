@@ -4,7 +4,9 @@ use pgraft::config::Config;
 
 use super::Problem::*;
 use super::*;
+use crate::model::change::Whole;
 use crate::model::checks::Readiness;
+use crate::model::cluster::Restarting;
 use crate::model::named_standbys::NamedStandbys;
 use crate::report::plan::losses::{Slot, Slots};
 use crate::report::samples::{healthy, primary};
@@ -144,5 +146,17 @@ fn each_change_warns_if_commits_will_wait() {
     for (name, body, situation, expected) in table {
         let plan = plan(&Change::parse(name, body.as_bytes()).unwrap(), situation).unwrap();
         assert_eq!(Vec::from_iter(plan.findings().iter().map(|it| it.kind)), expected, "{body}");
+    }
+}
+
+#[test]
+fn the_pause_of_a_restart_in_place_stays_although_the_ramd_of_the_primary_says_nothing() {
+    let in_place: Situation = |it| {
+        it.cluster.pause = true;
+        it.cluster.restart = Some(Restarting { node_id: 1, done: 2, total: 3 });
+    };
+    for change in [Change::Resume {}, Change::Pause { duration_ms: Some(Whole(1000)) }] {
+        assert_eq!(plan(&change, in_place).err().map(|it| it.reason), Some("no_primary"));
+        assert!(plan(&change, |it| it.cluster.pause = true).is_ok());
     }
 }
