@@ -274,6 +274,12 @@ impl<E: Effects> Operator<'_, E> {
         }
         let reports = cx.cluster.members.keys().filter_map(|node| cx.report_of(*node));
         let used = reports.map(|report| report.timeline).fold(cx.cluster.last_timeline(), u32::max);
+        // A drill must not leave the timelines that the other site has reserved for it.
+        if site.role == SiteRole::Drill && node.is_some() && timeline <= used {
+            let message = format!("a drill cannot begin, because timeline {used} is in use");
+            let hint = "If the other site has got another primary meanwhile, repeat the command.";
+            return refused(failures::failure(FailureKind::WrongState, message, "", hint));
+        }
         let timeline = timeline.max(used.saturating_add(1));
         let primary = node.map(|node| Primary { node, epoch: cx.cluster.epoch() + 1, timeline });
         proposed(self.failover.propose(self.cx, &Command::SetSite { site, primary }))

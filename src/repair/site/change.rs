@@ -146,7 +146,10 @@ impl Sites {
                 if !force {
                     replayed?;
                 }
-                facts.wait(&own.servers, Until::Near(other.timeline, other.lsn))?;
+                let near = facts.wait(&own.servers, Until::Near(other.timeline, other.lsn))?;
+                if near.site.role == SiteRole::Drill {
+                    return refuse(format!("site {} has begun a drill meanwhile", own.name), "");
+                }
             }
             facts.set(other, other.site.with_role(SiteRole::Demoting))?;
             facts.run(Step::Report(format!("site {} no longer accepts writes", other.name)))?;

@@ -126,13 +126,14 @@ impl Copier<'_> {
         }
     }
 
-    /// The lowest level of zstd is faster than a network of 1 Gbit/s, but slower than loopback.
+    /// With one core, LZ4 keeps a network of 1 Gbit/s busy, which zstd does not. On loopback, no
+    /// compression pays.
     fn compression(&self, source: &Primary) -> Option<String> {
-        const PAYS: &str = "SELECT 'zstd' = ANY(enumvals) \
+        const PAYS: &str = "SELECT 'lz4' = ANY(enumvals) \
                             AND inet_client_addr() <> inet_server_addr() \
                             FROM pg_settings WHERE name = 'wal_compression'";
         let pays = primary::value(self.daemon, source, PAYS).is_ok_and(|it| it == "t");
-        pays.then(|| "--compress=server-zstd:1".to_owned())
+        pays.then(|| "--compress=server-lz4".to_owned())
     }
 
     /// Combines a backup of this node's own server with the blocks that have changed since.

@@ -283,6 +283,8 @@ impl World {
         if let Some((0, last)) = primary {
             self.logs[site].reserved = self.logs[site].reserved.max(last);
         } else if let Some((node, timeline)) = primary {
+            let is_free = timeline > self.latest_timeline(site);
+            require(is_free || next.role != SiteRole::Drill, "the timeline is in use")?;
             let timelines = vec![(timeline.max(self.latest_timeline(site) + 1), None)];
             let log = &mut self.logs[site];
             (log.named, log.timelines) = (node as usize - 1, timelines);

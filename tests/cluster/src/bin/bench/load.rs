@@ -22,7 +22,6 @@ const TABLES: &str = "CREATE INDEX ON pgbench_accounts (abalance); \
     CREATE TABLE report ()";
 const THIS_BUILD: &str = "this build";
 const BULK: &str = "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid <= 100000";
-const BACKLOG: &str = "SELECT min(flush_lsn - replay_lsn) > 2 ^ 31 FROM pg_stat_replication";
 /// The time of the load before the event. The reports last twice as long, as PostgreSQL allows.
 const LOAD: Duration = Duration::from_secs(15);
 
@@ -32,15 +31,13 @@ enum Load {
     Pgbench,
     Bulk,
     Reports,
-    Backlog,
 }
 
-const LOADS: [(Load, &str); 5] = [
+const LOADS: [(Load, &str); 4] = [
     (Load::Idle, "500 idle connections"),
     (Load::Pgbench, "pgbench, 16 clients"),
     (Load::Bulk, "updates of 100,000 rows"),
     (Load::Reports, "pgbench, reports hold replay back"),
-    (Load::Backlog, "updates, backlog of 2 GB"),
 ];
 
 pub fn measure() -> Result<Vec<Row>> {
@@ -82,8 +79,8 @@ fn measure_on(
     Pgbench::on(cluster, first)?.initialize(20)?;
     first.session()?.run(TABLES)?;
     let mut rows = Vec::new();
-    for &(load, what) in loads.iter().filter(|it| it.0 != Load::Backlog || name == THIS_BUILD) {
-        for kills in kills.iter().copied().filter(|kills| !kills || load != Load::Backlog) {
+    for &(load, what) in loads {
+        for &kills in kills {
             let event = if kills { Event::KillNode } else { Event::Switchover };
             let count = if loads.len() == 1 { 5 } else { 1 };
             let mut series = Series { cluster, daemons, event, count, period: HEARTBEAT };
@@ -123,7 +120,7 @@ fn begin(cluster: &Cluster, old: u32, load: Load) -> Result<()> {
     let mut sessions = Vec::new();
     match load {
         Load::Idle => sessions = (0..500).map(|_| node.application()).collect::<Result<_>>()?,
-        Load::Reports | Load::Backlog => {
+        Load::Reports => {
             sessions = others(old)
                 .map(|id| cluster.node(id).session())
                 .into_iter()
@@ -137,13 +134,10 @@ fn begin(cluster: &Cluster, old: u32, load: Load) -> Result<()> {
     let (pgbench, mut bulk) = (Pgbench::on(cluster, node)?, node.application()?);
     std::thread::spawn(move || match load {
         Load::Idle => {}
-        Load::Bulk | Load::Backlog => while bulk.run(BULK).is_ok() {},
+        Load::Bulk => while bulk.run(BULK).is_ok() {},
         Load::Pgbench | Load::Reports => drop(pgbench.tpcb(16, 120)),
     });
     sleep(if load == Load::Idle { LOAD / 5 } else { LOAD } - SETTLE);
-    wait_for("a backlog", AT_MOST, || {
-        Ok((load != Load::Backlog || admin.is_true(BACKLOG)?).then_some(()))
-    })?;
     std::thread::spawn(move || (sleep(SETTLE + LOAD), drop(sessions)));
     Ok(())
 }

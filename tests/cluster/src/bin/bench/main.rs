@@ -95,7 +95,10 @@ fn main() -> ExitCode {
         }
         eprintln!("bench: {name} (load {}) ...", machine::load());
         match measure() {
-            Ok(measured) => rows.extend(measured),
+            Ok(measured) => {
+                eprint!("{}", report::table(&measured));
+                rows.extend(measured);
+            }
             Err(failure) => {
                 eprintln!("bench: {name}: {failure}");
                 failed = true;

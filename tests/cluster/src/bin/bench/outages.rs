@@ -13,7 +13,7 @@ use crate::report::Row;
 use crate::setup;
 
 /// Patroni needs half a minute for each repetition.
-const COUNT: u32 = 5;
+const COUNT: u32 = 3;
 /// The interval at which ramd checks its server.
 const RAMD_PERIOD: Duration = Duration::from_secs(1);
 

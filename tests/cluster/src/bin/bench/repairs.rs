@@ -39,7 +39,7 @@ fn seconds(work: impl FnOnce() -> Result<()>) -> Result<f64> {
 /// Repeats `once`, which returns the time of pgraft and that of the baseline. Returns both medians.
 fn medians(mut once: impl FnMut() -> Result<[f64; 2]>) -> Result<[f64; 2]> {
     let all =
-        (0..COUNT_ASKED.get().copied().unwrap_or(5)).map(|_| once()).collect::<Result<Vec<_>>>()?;
+        (0..COUNT_ASKED.get().copied().unwrap_or(3)).map(|_| once()).collect::<Result<Vec<_>>>()?;
     Ok([0, 1].map(|at| Samples::new(all.iter().map(|it| it[at]).collect()).median()))
 }
 

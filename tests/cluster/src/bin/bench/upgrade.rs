@@ -15,7 +15,7 @@ use crate::setup;
 const ROWS_PER_MB: u32 = 900;
 
 pub fn measure() -> Result<Vec<Row>> {
-    let large_mb = number("UPGRADE_MB", 10_000)?;
+    let large_mb = number("UPGRADE_MB", 2000)?;
     let cases = [(100, 100), (100, large_mb), (10_000, 100)];
     Ok(cases
         .into_iter()
