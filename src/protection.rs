@@ -13,7 +13,7 @@ use crate::conninfo::Conninfo;
 /// The parameters that [`Protection::apply`] may add.
 pub const KEYWORDS: [&str; 3] = ["require_auth", "sslmode", "channel_binding"];
 
-/// The key and the certificate that pgraft makes at each start of a server that has none of its own.
+/// The key and the certificate that pgraft makes at each start of a server without its own.
 /// Backups, copies and rewinds leave this directory out, so the key never reaches another machine.
 pub const CERTIFICATE_FILE: &CStr = c"pg_stat_tmp/pgraft.pem";
 
