@@ -50,9 +50,19 @@ struct Running {
     xlog: Xlog,
     /// On a primary, its standbys.
     #[serde(skip_serializing_if = "Option::is_none")]
-    replication: Option<Vec<Value>>,
+    replication: Option<Vec<Replication>>,
     #[serde(flatten)]
     standby: Option<Recovering>,
+}
+
+/// A row of `pg_stat_replication`.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+struct Replication {
+    application_name: String,
+    state: String,
+    sync_state: String,
+    replay_location: u64,
 }
 
 /// WAL positions in bytes.
@@ -140,13 +150,9 @@ fn running(status: &Status, server: &ServerInfo) -> Running {
     }
 }
 
-fn replication(standby: &Standby) -> Value {
-    json!({
-        "application_name": standby.name,
-        "state": standby.state,
-        "sync_state": standby.sync_state,
-        "replay_location": standby.replay_lsn,
-    })
+fn replication(standby: &Standby) -> Replication {
+    let Standby { name, state, sync_state, replay_lsn, .. } = standby.clone();
+    Replication { application_name: name, state, sync_state, replay_location: replay_lsn }
 }
 
 #[cfg(test)]
