@@ -130,14 +130,17 @@ fn a_server_starts_although_another_program_of_its_user_has_got_its_pid() {
         // has changed its user, such as PgBouncer.
         let program = node.place.folder.join("pooler").display().to_string();
         node.account.run("/usr/bin/install", &["-m", "111", "/bin/sleep", &program])?;
-        let mut other = node.account.command(&program).arg("120").spawn().unwrap();
         let file = node.data().join("postmaster.pid");
         let text = std::fs::read_to_string(&file).unwrap();
         let (_, rest) = text.split_once('\n').unwrap();
-        node.account.write_file(&file, &format!("{}\n{rest}", other.id()))?;
-        ramds[2] = node.start_ramd()?;
-        let outcome = cluster.node(1).await_healthy_cluster();
-        other.kill().and_then(|()| other.wait()).unwrap();
+        let mut other = node.account.command(&program).arg("120").spawn().unwrap();
+        let outcome = node.account.write_file(&file, &format!("{}\n{rest}", other.id()));
+        let outcome = outcome.and_then(|()| {
+            ramds[2] = node.start_ramd()?;
+            cluster.node(1).await_healthy_cluster()
+        });
+        other.kill().unwrap();
+        other.wait().unwrap();
         outcome
     });
 }
