@@ -186,7 +186,7 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
 	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver \
 	WalNotKept StartInRepair PauseMissed RefusedWalDropped HistoriesKept DrillNotReserved DrillArchived \
-	DrillPromoted RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen \
+	DrillFollowed DrillPromoted RestartRepeated ReturnNotAwaited RestartWithoutPause ForeignPauseEnded RestartNotOverseen \
 	UpgradeWithoutPause UpgradeNotHeld StandbyNotProved ConversionRepeated ConversionNotUndone \
 	SwitchBeforeOpening OpensWithoutStandbys AbortAfterOpening UpgradeNotOverseen KeptForEver
 

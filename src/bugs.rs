@@ -235,6 +235,8 @@ bugs! {
     DrillNotReserved = "a drill begins before the other site has reserved its timelines",
     /// A restore would follow it.
     DrillArchived = "ramd archives the WAL of a drill",
+    /// The other site was demoted meanwhile.
+    DrillFollowed = "the other site is repaired from a drill",
     /// The other site is lost, so no server has been rewound.
     DrillPromoted = "a site is promoted with the writes of a drill",
     /// The record does not show that the step has succeeded.

@@ -74,7 +74,13 @@ unsafe extern "C-unwind" fn putmessage(kind: c_char, data: *const c_char, bytes:
         }
         // SAFETY: set when the process read its startup packet.
         (DATA_ROW, Some(true)) if unsafe { pg_sys::am_walsender } => consumers::before_new_slot(),
-        (DATA_ROW | COPY_DATA, None) => consumers::before_row(),
+        (DATA_ROW | COPY_DATA, None) => {
+            // SAFETY: as above.
+            if unsafe { pg_sys::am_walsender } && kind as u8 == DATA_ROW {
+                super::wal::drill::refuse_other_site();
+            }
+            consumers::before_row();
+        }
         (kind, None) => super::read::before_output(kind),
         _ => {}
     }

@@ -1,9 +1,10 @@
-//! Keeps a drill from changing anything outside its site: its WAL is not archived, and its
-//! subscriptions do not connect.
+//! Keeps a drill from changing anything outside its site: its WAL is neither archived nor sent to
+//! the other site, and its subscriptions do not connect.
 
 use std::fs;
 use std::path::Path;
 
+use crate::cluster::site::SITE_SLOT;
 use crate::drill::{Drill, FILE};
 use crate::pg::{facts, guc};
 use crate::server::DesiredState;
@@ -31,6 +32,19 @@ pub(in crate::pg) fn note(desired: &DesiredState) -> Result<(), StorageError> {
 /// Whether this server is on the timeline of a drill.
 pub(in crate::pg) fn is_running() -> bool {
     known().has(facts::timeline())
+}
+
+/// Called before a WAL sender answers. A WAL receiver asks for the timeline before each stream.
+#[pgrx::pg_guard]
+pub(in crate::pg) extern "C-unwind" fn refuse_other_site() {
+    // SAFETY: a variable of this process, which is never null.
+    if unsafe { facts::setting(pgrx::pg_sys::application_name) } == SITE_SLOT && is_running() {
+        pgrx::ereport!(
+            ERROR,
+            pgrx::PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "cannot send WAL to the other site, because this server has the writes of a drill"
+        );
+    }
 }
 
 /// Whether a drill has written this file of `pg_wal`.

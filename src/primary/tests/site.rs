@@ -50,3 +50,20 @@ fn a_delayed_leader_gives_way_to_an_equally_advanced_standby_with_priority_zero(
         assert_eq!(action, moves.then_some(Action::TransferLeadership(id(2))), "{lsn}");
     }
 }
+
+#[test]
+fn a_drill_ends_before_it_leaves_its_timelines() {
+    for (last, ends) in [(2, false), (9, false), (10, true)] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.state.version = Version::V1_4;
+        cluster.state.site.role = SiteRole::Drill;
+        cluster.apply(Command::ReserveTimelines { last });
+        let now = cluster.observed();
+        assert_eq!(crate::primary::site::must_follow(&now), ends, "{last}");
+        if ends {
+            let site = now.cluster.site.with_role(SiteRole::Demoting);
+            let end = Action::Propose(Command::SetSite { site, primary: None });
+            assert_eq!(crate::primary::site::lead(&now, 0), Some(end));
+        }
+    }
+}

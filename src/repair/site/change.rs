@@ -7,15 +7,17 @@ use crate::cluster::{Site, SiteRole};
 use crate::lsn::Lsn;
 use crate::repair::{caught, refuse};
 
-/// A forced promotion leaves so many timelines to failovers of the other site, which may still run.
-/// The sites differ in this, because two timelines of one number that begin at the same LSN could
-/// not be told apart. The name of the other site is empty after a detach.
-fn skipped_timelines(own: &str, other: &str) -> u32 {
-    match other {
-        "" => 30 + own.bytes().map(u32::from).sum::<u32>() % 10,
+/// The last timeline that a forced promotion skips. The other site may still run, and two timelines
+/// of one number that begin at the same LSN could not be told apart. So it keeps twenty numbers for
+/// its failovers and for a drill that was interrupted. Its own forced promotions have another
+/// remainder, however many there were. The name of the other site is empty after a detach.
+fn last_skipped(used: u32, own: &str, other: &str) -> u32 {
+    let remainder = match other {
+        "" => own.bytes().map(u32::from).sum::<u32>() % 10,
         _ if own > other => 10,
         _ => 20,
-    }
+    };
+    (used + 20 - remainder).next_multiple_of(30) + remainder
 }
 
 /// Lets the leader of the standby site replay up to `lsn`. While its site has the role promoting,
@@ -205,8 +207,9 @@ impl Sites {
                 // The other site may have been promoted without the knowledge of this one.
                 // The generation also tells that site up to which time its commits are given up.
                 generation = (generation + 1).max(facts.unix_ms.saturating_sub(1));
-                timeline += skipped_timelines(&own.name, &claim.other);
                 let (best, _) = self.most_advanced()?;
+                let used = timeline.max(self.own.used_timeline());
+                timeline = last_skipped(used, &self.own.name, &claim.other);
                 let outcome = match end_of_other {
                     _ if self.is_rival(&best) => {
                         "the commits that only the other site has are undone".to_owned()
@@ -225,5 +228,21 @@ impl Sites {
         let primary = Some((best.node, timeline + 1));
         self.facts.run(Step::Set(best.address, promoted.into(), primary))?;
         Ok(format!("{} is the primary site; {outcome}", self.own.name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::last_skipped;
+
+    #[test]
+    fn forced_promotions_of_two_sites_differ_whatever_each_knows_of_the_other() {
+        for (own, theirs) in (1..100).flat_map(|own| (1..100).map(move |theirs| (own, theirs))) {
+            for [west, east] in [["west", "east"], ["", "east"], ["west", ""], ["", ""]] {
+                let last = last_skipped(own, "east", west);
+                assert!((own + 20..own + 50).contains(&last));
+                assert_ne!(last, last_skipped(theirs, "west", east));
+            }
+        }
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 pub use plan::check_pairing;
 
 use super::{Answers, Known, has_diverged, refuse};
+use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Address, Roles, Site, SiteRole, Switch, WalPosition};
@@ -108,6 +109,11 @@ impl SiteView {
     /// Whether this is the site `other`, and names the site `own` as its other one.
     pub fn is_paired(&self, own: &str, other: &str) -> bool {
         self.name == other && self.site.other == own
+    }
+
+    /// Whether the other site may be rewound or copied from this server.
+    pub fn is_source(&self) -> bool {
+        self.site.role != SiteRole::Drill || bugs::on(Bug::DrillFollowed)
     }
 
     /// The message for a cluster that has the name of this site's partner, but not its addresses.
@@ -396,7 +402,8 @@ impl Sites {
 
     /// The candidate with the most WAL, and warnings of servers that may have more. A former
     /// leader may have more WAL than the present one. If the other site answers, a server with
-    /// other commits comes first, because ramd has kept those for the user's decision.
+    /// other commits comes first, because ramd has kept those for the user's decision. The
+    /// timelines of all servers count as used.
     fn most_advanced(&mut self) -> Next<(SiteView, Vec<String>)> {
         let (mut able, mut excluded, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for server in &self.own.servers {
@@ -407,6 +414,8 @@ impl Sites {
                 _ => warnings.push(format!("{server} may have more, so start it first if you can")),
             }
         }
+        let timelines = able.iter().chain(&excluded).map(|view| view.timeline);
+        self.own.last_timeline = timelines.fold(self.own.last_timeline, u32::max);
         let contenders = able.iter().map(|view| Contender {
             node: view.node,
             epoch: (u64::from(self.is_rival(view)) << 32) + u64::from(view.timeline),

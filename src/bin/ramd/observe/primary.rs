@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use pgraft::cluster::{Address, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
+use pgraft::repair::site::SiteView;
 use pgraft::repair::{Primary, trusts_leader};
 use pgraft::shmem::NodeState;
 use pgraft::wal_files::segment_of;
@@ -106,7 +107,7 @@ impl PrimarySearch {
 /// The primary of the other site, if this is a standby site.
 fn of_other_site(daemon: &Daemon) -> Option<Primary> {
     let site = Some(daemon.state.get().site).filter(|site| site.follows)?;
-    let other = ask_other(daemon, &site).ok()?;
+    let other = ask_other(daemon, &site).ok().filter(SiteView::is_source)?;
     ask(daemon, &Client::default(), other.node, other.address, Some(other.name)).ok()
 }
 

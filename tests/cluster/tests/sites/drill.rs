@@ -97,3 +97,22 @@ fn the_writes_of_a_drill_do_not_become_real_if_the_other_site_is_lost() {
         west.first().change(PROMOTE).map(drop)
     });
 }
+
+#[test]
+fn a_site_that_is_demoted_without_a_check_does_not_follow_the_drill() {
+    with_sites("drill-followed", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        west.first().change(DRILL)?;
+        west.write(9)?;
+        west.kill(1);
+        east.first().change(&["site", "demote", "--force", "--yes"])?;
+        west.start(1)?;
+        west.write(8)?;
+        await_log(east.first(), "this server has the writes of a drill")?;
+        west.first().change(END)?;
+        east.first().change(FORCE)?;
+        east.write(2)?;
+        [&*east, &*west].iter().try_for_each(|site| site.has("1 2"))
+    });
+}

@@ -95,9 +95,6 @@ impl World {
         let site = self.machines[at].site;
         let others = self.members(1 - site);
         let is_paired = self.logs.iter().all(|log| !log.site.other.is_empty());
-        // Without a check, nothing keeps the only real primary from following a drill
-        // (docs/guarantees.md).
-        let force = force && self.logs[1 - site].site.role != SiteRole::Drill;
         let follow = (!is_paired).then(|| address(self.random.pick(&others)));
         self.command(at, SiteChange::Demote { follow, archive_only: false, force });
     }
@@ -106,7 +103,7 @@ impl World {
         self.note(|| format!("{change:?} at m{at} of {}", NAMES[self.machines[at].site]));
         self.stats.wishes += 1;
         let servers = self.members(self.machines[at].site).into_iter().map(address).collect();
-        let drill = Drill(self.rules.drills.clone());
+        let drill = Drill(self.rules.drills[self.machines[at].site].clone());
         let facts = Facts { servers, drill, unix_ms: self.now_ms, ..Facts::default() };
         self.operator.commands.push(Command { at, change, facts, since_ms: self.now_ms });
     }
@@ -171,8 +168,13 @@ impl World {
                 result => {
                     self.note(|| format!("the command at m{} ends with {result:?}", command.at));
                     self.stats.granted += u64::from(result.is_ok());
-                    self.operator.needs_force[self.machines[command.at].site] =
-                        matches!(result, Err(Halt::Fail(fault)) if fault.hint.contains("--force"));
+                    let site = self.machines[command.at].site;
+                    let advises =
+                        |words| matches!(&result, Err(Halt::Fail(it)) if it.hint.contains(words));
+                    self.operator.needs_force[site] = advises("--force");
+                    if advises("`pgraftctl switchover` at the other site") {
+                        self.switch_over(self.logs[1 - site].named);
+                    }
                 }
             }
         }

@@ -22,8 +22,8 @@ pub struct Rules {
     pub segments: BTreeSet<Segment>,
     /// For each site, the data with which it was promoted.
     pub inherited: [Directory; 2],
-    /// The timelines that were reserved for drills.
-    pub drills: Vec<RangeInclusive<u32>>,
+    /// The timelines that were reserved for the drills of each site.
+    pub drills: [Vec<RangeInclusive<u32>>; 2],
     pub restarts: [Watch; 2],
     /// The acknowledged commits that each site has to keep.
     commits: [Vec<Record>; 2],
@@ -89,7 +89,7 @@ impl World {
         assert!(is_new, "no timeline begins twice at one point: m{at} begins {timeline}");
         let is_drill = self.logs[self.machines[at].site].site.role == SiteRole::Drill;
         assert!(
-            is_drill || !self.rules.drills.iter().any(|it| it.contains(&timeline)),
+            is_drill || !self.rules.drills.iter().flatten().any(|it| it.contains(&timeline)),
             "the timelines of a drill belong to it alone: m{at} begins {timeline}"
         );
     }
@@ -154,6 +154,14 @@ impl World {
     pub(super) fn check_fences(&mut self) {
         self.stats.checks += 1;
         self.rules.may_both_write &= self.logs.iter().all(|log| log.site.role == SiteRole::Primary);
+        for machine in self.machines.iter().filter(|it| it.data.last().is_of_drill) {
+            let timeline = machine.data.last().timeline;
+            assert!(
+                self.rules.drills[machine.site].iter().any(|it| it.contains(&timeline)),
+                "the writes of a drill stay at its site: {} has timeline {timeline}",
+                NAMES[machine.site]
+            );
+        }
         let primaries = self.logs.iter().filter(|log| log.site.role == SiteRole::Primary);
         let open = primaries.filter(|log| self.is_open(log.named)).count();
         assert!(

@@ -15,7 +15,9 @@ impl World {
         let others = self.members(machine.site).into_iter().filter(|other| *other != at);
         let named = others.filter_map(|other| self.ask_primary(at, other).ok()).next();
         let other = require(machine.log.site.follows(), "there is no primary")
-            .and_then(|()| self.ask_primary(at, machine_at(&self.ask_other_site(at)?.address)));
+            .and_then(|()| self.ask_other_site(at))
+            .and_then(|it| require(it.is_source(), "it is in a drill").map(|()| it.address))
+            .and_then(|address| self.ask_primary(at, machine_at(&address)));
         let timeline = |of: &Primary| self.machines[machine_at(&of.address)].data.timeline();
         let theirs = other.as_ref().ok().map(timeline);
         named

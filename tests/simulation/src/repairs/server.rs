@@ -253,6 +253,11 @@ impl World {
         }
         let upstream = self.machines[at].data.upstream;
         let Some(from) = upstream.filter(|from| self.reaches(at, *from)) else { return false };
+        if self.machines[from].site != self.machines[at].site
+            && self.machines[from].data.last().is_of_drill
+        {
+            return false;
+        }
         // A WAL receiver fetches the history of its source before it finds that it cannot follow.
         let timeline = self.machines[from].data.last().timeline;
         if !self.machines[at].data.histories.contains_key(&timeline) {

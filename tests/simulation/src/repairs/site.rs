@@ -120,6 +120,9 @@ impl World {
                 let role = if before.site.follows() { role } else { SiteRole::Demoting };
                 self.change(site, Site { generation, ..before.site.with_role(role) });
             }
+            (SiteRole::Drill, _) if before.timeline().0 == before.reserved => {
+                self.change(site, before.site.with_role(SiteRole::Demoting));
+            }
             (SiteRole::Primary | SiteRole::Drill, _) => self.keep_primary(site, &heard),
             (SiteRole::Demoting, _) => self.record_end(site),
             _ => self.keep_leader(site, heard),
@@ -291,7 +294,7 @@ impl World {
             log.is_unconfirmed = self.is_synchronous;
             if next.role == SiteRole::Drill {
                 log.reserved = log.timeline().0 + DRILL_TIMELINES - 1;
-                self.rules.drills.push(log.timeline().0..=log.reserved);
+                self.rules.drills[site].push(log.timeline().0..=log.reserved);
             }
         }
         self.change(site, next);
