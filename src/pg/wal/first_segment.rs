@@ -10,8 +10,53 @@ use std::os::unix::fs::FileExt;
 
 use super::{timelines, wal_segment};
 use crate::cluster::Switch;
+use crate::pg::facts;
+use crate::sys;
 
 const PAGE_BYTES: usize = pgrx::pg_sys::XLOG_BLCKSZ as usize;
+/// A WAL receiver needs the segment some milliseconds after it has fetched the history.
+const CHECK_NS: u64 = 1_000_000;
+/// A promotion that takes longer gains little.
+const AWAITED_NS_MAX: u64 = 2_000_000_000;
+
+/// Creates the segment before the WAL receiver does. That would write all zeros to disk, while the
+/// first commits of the new primary wait for it.
+#[derive(Default)]
+pub(in crate::pg) struct Awaited {
+    timeline: u32,
+    until_ns: u64,
+}
+
+impl Awaited {
+    pub(in crate::pg) fn due_ns(&self) -> Option<u64> {
+        let now_ns = sys::now_boottime_ns();
+        (now_ns < self.until_ns).then_some(now_ns + CHECK_NS)
+    }
+
+    /// This standby is to follow `timeline`.
+    pub(in crate::pg) fn run(&mut self, timeline: u32) {
+        let now_ns = sys::now_boottime_ns();
+        if std::mem::replace(&mut self.timeline, timeline) != timeline {
+            self.until_ns = now_ns + AWAITED_NS_MAX;
+        }
+        if now_ns >= self.until_ns {
+            return;
+        }
+        let (ends, replayed) = facts::replayed();
+        let is_at_branch = || {
+            let branch = Switch { timeline: replayed, ends };
+            timelines::history(timeline).is_some_and(|it| it.last() == Some(&branch))
+                && facts::end_of_wal(facts::role()) == (ends, replayed)
+        };
+        if replayed >= timeline {
+            self.until_ns = 0;
+        } else if is_at_branch() {
+            self.until_ns = 0;
+            // After a failure, the WAL receiver creates the file.
+            let _ = wal_segment::allocate(&wal_segment::path(timeline, ends));
+        }
+    }
+}
 
 /// Completes the first segment of the latest timeline above `replayed` from that of its parent.
 pub(in crate::pg) fn complete(replayed: u32) {

@@ -6,7 +6,7 @@
 //! - `receiver` — the state of the WAL receiver
 //! - `damage` — received WAL that a standby cannot read
 //! - `drill` — the WAL of a drill
-//! - `first_segment` — completes the first segment of a timeline that was received in part
+//! - `first_segment` — creates the first segment of a timeline, and completes a received part
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `superseded` — keeps a former primary from archiving WAL after the fork
 //! - `timeline_end` — supplies the segment in which a timeline ends

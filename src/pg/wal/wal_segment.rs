@@ -72,12 +72,17 @@ pub(in crate::pg) fn create_second(timeline: u32, lsn: u64) -> io::Result<()> {
     if lsn % bytes() < bytes() / 4 * 3 {
         return Ok(());
     }
+    allocate(&path(timeline, lsn + bytes()))
+}
+
+/// Creates a segment of zeros without writing them.
+pub(super) fn allocate(path: &Path) -> io::Result<()> {
     // PostgreSQL removes files with this prefix when it starts.
     let new = folder().join("xlogtemp.pgraft");
     let file = File::create(&new)?;
     let allocated = sys::allocate(&file, bytes());
-    // Unlike a renamed file, a link never replaces the file that the startup process has created.
-    let linked = allocated.and_then(|()| fs::hard_link(&new, path(timeline, lsn + bytes())));
+    // Unlike a renamed file, a link never replaces the file that PostgreSQL has created.
+    let linked = allocated.and_then(|()| fs::hard_link(&new, path));
     fs::remove_file(&new)?;
     linked?;
     // PostgreSQL expects that the names of existing segments are durable.

@@ -57,6 +57,7 @@ use crate::sys;
 
 use super::fence::{Blockers, Stranding};
 use super::wal::ahead::Ahead;
+use super::wal::first_segment;
 use super::{facts, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
@@ -184,6 +185,7 @@ struct Worker {
     stranding: Stranding,
     blockers: Blockers,
     segments: Ahead,
+    first_segment: first_segment::Awaited,
     archive: super::internals::archive_gate::Informer,
     copy_search: super::recovery::database_copy::Follower,
     /// The HTTP server for metrics.
@@ -232,6 +234,7 @@ impl Worker {
             stranding: Stranding::default(),
             blockers: Blockers::default(),
             segments: Ahead::default(),
+            first_segment: Default::default(),
             archive: Default::default(),
             copy_search: Default::default(),
             endpoint: Endpoint::new(shared.page()),
@@ -275,6 +278,9 @@ impl Worker {
         self.blockers.run();
         if self.runtime.is_some() {
             self.segments.run();
+        }
+        if let Some(timeline) = self.reconciliation.followed_timeline() {
+            self.first_segment.run(timeline);
         }
         self.keep_endpoint();
         self.warn_of_expiry();
@@ -376,6 +382,7 @@ impl Worker {
             self.stranding.due_ns(),
             self.blockers.due_ns(),
             self.segments.due_ns().filter(|_| self.runtime.is_some()),
+            self.first_segment.due_ns(),
             self.archive.due_ns(),
             self.copy_search.due_ns(),
             self.endpoint.due_ns(),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use pgrx::pg_sys;
 
-use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatusRequest};
+use crate::cluster::{PgRole, ServerMessage, ServerReport, SlotReport, WalStatusRequest};
 use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
@@ -98,6 +98,16 @@ impl Reconciliation {
     pub(super) fn wants_primary(&self) -> bool {
         let role = self.reconciler.desired_state().map(|desired| &desired.role);
         matches!(role, Some(DesiredRole::Primary { .. }))
+    }
+
+    /// The timeline of the primary, if this server is a standby that streams.
+    pub(super) fn followed_timeline(&self) -> Option<u32> {
+        match self.reconciler.desired_state()?.role {
+            DesiredRole::Standby { timeline, .. } if facts::role() == Some(PgRole::Standby) => {
+                Some(timeline)
+            }
+            _ => None,
+        }
     }
 
     pub(super) fn awaited_promotion(&self) -> Option<AwaitedPromotion> {

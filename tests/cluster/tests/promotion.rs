@@ -449,6 +449,38 @@ fn a_promotion_does_not_write_the_second_segment_of_its_timeline() {
     });
 }
 
+/// The first commit of a new primary waits until a standby has the first segment of its timeline.
+#[test]
+fn a_standby_does_not_fill_the_first_segment_of_a_timeline_with_zeros() {
+    let postgresql = "fsync = on".to_owned();
+    let options = Options { nodes: 5, failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("first-segment", options), |cluster| {
+        // On a busy machine, PostgreSQL may create the file first.
+        for (from, to) in [(1, 2), (2, 3), (3, 4)] {
+            await_streaming(cluster, from, &[to, 5])?;
+            cluster
+                .node(from)
+                .session()?
+                .run("INSERT INTO t VALUES (0); SELECT pg_switch_wal()")?;
+            cluster.node(from).session()?.run("INSERT INTO t VALUES (0)")?;
+            cluster
+                .node(from)
+                .session()?
+                .run(&format!("SELECT pgraft_transfer_leadership({to})"))?;
+            await_streaming(cluster, to, &[5])?;
+            cluster.node(to).session()?.run(&format!("INSERT INTO t VALUES ({to})"))?;
+            await_value(cluster.node(5), "SELECT max(a) FROM t", &to.to_string())?;
+            let name = value(cluster.node(to), "SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+            let file = File::open(cluster.node(5).data().join("pg_wal").join(name));
+            let file = file.map_err(Failure::while_doing("open the first segment"))?;
+            if seek(&file, SeekFrom::Data(15 << 20)) == Err(Errno::NXIO) {
+                return Ok(());
+            }
+        }
+        Err(Failure::new("the standby has filled each first segment"))
+    });
+}
+
 #[test]
 fn a_login_waits_for_a_promotion() {
     let postgresql = "recovery_end_command = 'sleep 0.4'".into();
