@@ -451,33 +451,31 @@ fn a_promotion_does_not_write_the_second_segment_of_its_timeline() {
 
 /// The first commit of a new primary waits until a standby has the first segment of its timeline.
 #[test]
-fn a_standby_does_not_fill_the_first_segment_of_a_timeline_with_zeros() {
-    let postgresql = "fsync = on".to_owned();
-    let options = Options { nodes: 5, failover: true, postgresql, ..Options::default() };
-    with(Cluster::form_with_table("first-segment", options), |cluster| {
-        // On a busy machine, PostgreSQL may create the file first.
-        for (from, to) in [(1, 2), (2, 3), (3, 4)] {
-            await_streaming(cluster, from, &[to, 5])?;
-            cluster
-                .node(from)
-                .session()?
-                .run("INSERT INTO t VALUES (0); SELECT pg_switch_wal()")?;
-            cluster.node(from).session()?.run("INSERT INTO t VALUES (0)")?;
-            cluster
-                .node(from)
-                .session()?
-                .run(&format!("SELECT pgraft_transfer_leadership({to})"))?;
-            await_streaming(cluster, to, &[5])?;
-            cluster.node(to).session()?.run(&format!("INSERT INTO t VALUES ({to})"))?;
-            await_value(cluster.node(5), "SELECT max(a) FROM t", &to.to_string())?;
-            let name = value(cluster.node(to), "SELECT pg_walfile_name(pg_current_wal_lsn())")?;
-            let file = File::open(cluster.node(5).data().join("pg_wal").join(name));
-            let file = file.map_err(Failure::while_doing("open the first segment"))?;
-            if seek(&file, SeekFrom::Data(15 << 20)) == Err(Errno::NXIO) {
-                return Ok(());
-            }
-        }
-        Err(Failure::new("the standby has filled each first segment"))
+fn a_standby_has_the_first_segment_of_a_timeline_before_its_wal_receiver_needs_it() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("first-segment", options), |cluster| {
+        let (standby, wal) = (cluster.node(3), cluster.node(3).data().join("pg_wal"));
+        await_streaming(cluster, 1, &[2, 3])?;
+        // The test does the part of the WAL receiver up to the history.
+        let receiver = await_process(standby, "walreceiver")?;
+        receiver.pause();
+        await_value(standby, "SELECT pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn()", "t")?;
+        let startup = await_process(standby, "startup")?;
+        startup.pause();
+        let (history, lsn) = (wal.join("00000002.history"), "SELECT pg_last_wal_replay_lsn()");
+        let branch = value(standby, lsn)?;
+        standby.account.write_file(&history, &format!("1\t{branch}\ttest\n"))?;
+        let name = value(cluster.node(1), &format!("SELECT pg_walfile_name('{branch}')"))?;
+        value(cluster.node(1), "SELECT pgraft_transfer_leadership(2)")?;
+        let segment = wal.join(format!("00000002{}", &name[8..]));
+        let size = wait_for("the segment exists", SOON, || Ok(segment.metadata().ok()))?.len();
+        equal(size, 16 << 20, "the size of the segment")?;
+        std::fs::remove_file(history).expect("the history");
+        [receiver, startup].into_iter().for_each(Process::resume);
+        await_streaming(cluster, 2, &[3])?;
+        cluster.node(2).session()?.run("CREATE TABLE t ()")?;
+        let end = value(cluster.node(2), "SELECT pg_current_wal_lsn()")?;
+        await_value(standby, &format!("{lsn} >= '{end}'"), "t")
     });
 }
 

@@ -113,6 +113,7 @@ fn a_site_that_is_demoted_without_a_check_does_not_follow_the_drill() {
         west.first().change(END)?;
         east.first().change(FORCE)?;
         east.write(2)?;
-        [&*east, &*west].iter().try_for_each(|site| site.has("1 2"))
+        east.has("1 2")?;
+        west.has("1 2")
     });
 }
