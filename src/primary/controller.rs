@@ -382,7 +382,7 @@ impl Controller {
         }
         let before = self.no_primary.clone();
         match (now.primary(), std::mem::take(&mut self.phase)) {
-            (_, phase) if now.cluster.site.follows() || site::must_follow(now) => {
+            (_, phase) if now.cluster.site.follows() || site::later_generation(now).is_some() => {
                 let since_ns = if let Phase::Following(ns) = phase { ns } else { now.now_ns };
                 (self.phase, self.no_primary) = (Phase::Following(since_ns), None);
                 actions.extend(site::lead(now, since_ns));

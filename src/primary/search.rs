@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use super::absent::Returning;
 use super::candidates::{Choice, block_copy, blocker, shows_all_commits};
-use super::controller::{Action, name};
+use super::controller::Action;
+use super::site::name_for_promotion;
 use super::successor::{Fetch, LostPrimary};
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, NoPrimary, PgRole, WalStatus, WalStatusRequest};
@@ -213,7 +214,7 @@ impl Search {
             heard_lsn: lost.lsn,
             missing_bytes: lost.missing_bytes(&self.answers, choice.node),
         };
-        actions.push(name(now, choice.node, choice.timeline));
+        actions.push(name_for_promotion(now, choice.node, choice.timeline));
         lost.log_choice(&self.answers, &replacement, actions);
         SearchResult::Chosen(replacement)
     }

@@ -14,19 +14,18 @@ const DEMOTION_NS_MAX: u64 = 90_000_000_000;
 const BEHIND_BYTES_MAX: u64 = 256 << 20;
 
 /// A generation of the other site that any ramd has noted, and that the log does not know yet.
-fn later_generation(now: &Observed<'_>) -> Option<u64> {
+pub(super) fn later_generation(now: &Observed<'_>) -> Option<u64> {
     let noted = now.cluster.members.keys().map(|node| now.report_of(*node).other_generation).max();
     noted.filter(|noted| *noted > now.cluster.site.generation && !now.cluster.site.other.is_empty())
 }
 
-/// Whether a drill has reached its last timeline. The next one may be in use at the other site.
-fn is_drill_spent(now: &Observed<'_>) -> bool {
-    now.cluster.drill_timelines().is_some_and(|(_, last)| last == now.cluster.last_timeline())
-}
-
-/// Whether a site that accepts writes has to give that up.
-pub(super) fn must_follow(now: &Observed<'_>) -> bool {
-    later_generation(now).is_some() || is_drill_spent(now)
+/// The command that names the server of `node` for a promotion to `timeline`. A drill ends instead
+/// if it has not reserved that timeline, because the other site may use the number.
+pub(super) fn name_for_promotion(now: &Observed<'_>, node: NodeId, timeline: u32) -> Action {
+    match now.cluster.drill_timelines().is_some_and(|(_, last)| timeline > last) {
+        true => set(now.cluster.site.with_role(SiteRole::Demoting)),
+        false => name(now, node, timeline),
+    }
 }
 
 /// The next step of a node that has led the standby site since `since_ns`.
@@ -36,9 +35,7 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
         let role = if site.follows() { site.role } else { SiteRole::Demoting };
         return Some(set(Site { generation, ..site.with_role(role) }));
     }
-    if is_drill_spent(now) {
-        return Some(set(site.with_role(SiteRole::Demoting)));
-    } else if site.role == SiteRole::Demoting {
+    if site.role == SiteRole::Demoting {
         return demote(now, since_ns);
     }
     let is_well = |node: NodeId| {

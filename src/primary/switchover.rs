@@ -20,11 +20,12 @@ use log::Level;
 
 use super::candidates::next_timeline;
 use super::catch_up::{CatchUp, Next};
-use super::controller::{Action, name};
+use super::controller::Action;
 use super::drain::Clients;
 use super::observed::Observed;
 use super::pace;
 use super::search::cannot_acknowledge;
+use super::site::name_for_promotion;
 use crate::bugs::{self, Bug};
 use crate::cluster::{Impairment, PgRole, WalStatus, WalStatusRequest};
 use crate::raft::NodeId;
@@ -353,7 +354,8 @@ impl Switchover {
                     || bugs::on(Bug::SwitchoverWithoutWal) =>
             {
                 self.step = Step::Naming { lsn };
-                actions.push(name(now, self.to, next_timeline(now.cluster, &BTreeMap::new())));
+                let timeline = next_timeline(now.cluster, &BTreeMap::new());
+                actions.push(name_for_promotion(now, self.to, timeline));
                 let text = format!("node {} has all WAL and becomes the primary", self.to);
                 actions.push(Action::Log(Level::Info, text));
             }

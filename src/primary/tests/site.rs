@@ -53,17 +53,14 @@ fn a_delayed_leader_gives_way_to_an_equally_advanced_standby_with_priority_zero(
 
 #[test]
 fn a_drill_ends_before_it_leaves_its_timelines() {
-    for (last, ends) in [(2, false), (9, false), (10, true)] {
+    for (role, timeline, ends) in
+        [(SiteRole::Drill, 10, false), (SiteRole::Drill, 11, true), (SiteRole::Primary, 11, false)]
+    {
         let mut cluster = Cluster::with_primary(1);
-        cluster.state.version = Version::V1_4;
-        cluster.state.site.role = SiteRole::Drill;
-        cluster.apply(Command::ReserveTimelines { last });
-        let now = cluster.observed();
-        assert_eq!(crate::primary::site::must_follow(&now), ends, "{last}");
-        if ends {
-            let site = now.cluster.site.with_role(SiteRole::Demoting);
-            let end = Action::Propose(Command::SetSite { site, primary: None });
-            assert_eq!(crate::primary::site::lead(&now, 0), Some(end));
-        }
+        cluster.state.site.role = role;
+        let action = crate::primary::site::name_for_promotion(&cluster.observed(), id(2), timeline);
+        let site = cluster.state.site.with_role(SiteRole::Demoting);
+        let end = Action::Propose(Command::SetSite { site, primary: None });
+        assert_eq!(action == end, ends, "{role:?}, {timeline}");
     }
 }

@@ -119,6 +119,7 @@ impl World {
 
     /// Begins a turn, if a restart is running.
     fn look(&mut self, at: usize) -> Option<(Restart, View, Facts, u64)> {
+        self.watch_return(at);
         let machine = &self.machines[at];
         let Some(task) = machine.log.restart.task().filter(|_| self.is_current(at)) else {
             self.ramd(at).runner.silence = None;

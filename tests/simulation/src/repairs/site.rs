@@ -120,9 +120,6 @@ impl World {
                 let role = if before.site.follows() { role } else { SiteRole::Demoting };
                 self.change(site, Site { generation, ..before.site.with_role(role) });
             }
-            (SiteRole::Drill, _) if before.timeline().0 == before.reserved => {
-                self.change(site, before.site.with_role(SiteRole::Demoting));
-            }
             (SiteRole::Primary | SiteRole::Drill, _) => self.keep_primary(site, &heard),
             (SiteRole::Demoting, _) => self.record_end(site),
             _ => self.keep_leader(site, heard),
@@ -205,8 +202,13 @@ impl World {
         // The timelines of a drill are reserved for it.
         let last =
             if log.site.role == SiteRole::Drill { log.timeline().0 } else { log.last_timeline() };
+        let timeline = last.max(latest) + 1;
+        if log.site.role == SiteRole::Drill && timeline > log.reserved {
+            let end = log.site.with_role(SiteRole::Demoting);
+            return self.change(site, end);
+        }
         log.named = primary;
-        log.timelines.push((last.max(latest) + 1, None));
+        log.timelines.push((timeline, None));
         self.failed_over(site, primary);
     }
 
