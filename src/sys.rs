@@ -119,11 +119,14 @@ impl Drop for SignalsBlocked {
     }
 }
 
-/// By default glibc creates arenas for further threads, and keeps their memory when the threads
-/// have ended. Must run before the first thread is started.
-pub fn use_one_arena() {
-    // SAFETY: a plain call.
-    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+/// By default glibc keeps the memory of threads that have ended, and of large blocks once it has
+/// freed one. Must run before the first thread is started.
+pub fn return_freed_memory() {
+    // SAFETY: plain calls.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
+    }
 }
 
 /// The effective user id of this process.

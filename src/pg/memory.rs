@@ -72,7 +72,7 @@ fn checked(memory: *mut u8, bytes: usize) -> *mut u8 {
 
 /// Prepares the worker for a failed allocation. Its main thread waits for bytes from `wake`.
 pub(super) fn prepare_worker(wake: RawFd) {
-    crate::sys::use_one_arena();
+    crate::sys::return_freed_memory();
     // SAFETY: the size is not 0.
     RESERVED.store(unsafe { System.alloc(RESERVE) }, Ordering::Release);
     WAKE.store(wake, Ordering::Release);

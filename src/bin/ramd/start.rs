@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.
 pub fn run(options: &Options) -> Result<()> {
-    pgraft::sys::use_one_arena();
+    pgraft::sys::return_freed_memory();
     // After `run_anew`, the process would be called "exe".
     let _ = nix::sys::prctl::set_name(c"ramd");
     let settings = load_settings(options)?;
