@@ -57,7 +57,6 @@ impl Runner {
         let is_due = running.as_ref().is_some_and(|(_, task)| task.node == own);
         self.idle = (!is_due).then(|| (Instant::now(), applied));
         let (Some((record, _)), Ok(page)) = (running, page(operator)) else { return };
-        operator.monitor.hurry();
         let cluster = operator.cluster();
         let view = view(operator, &page, &cluster);
         self.timers.observe(&record, &view, now_boottime_ns() / 1_000_000);

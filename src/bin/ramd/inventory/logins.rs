@@ -136,24 +136,16 @@ pub fn keeps_refusing(
     since: Option<Instant>,
     ask: impl Fn() -> Option<checks::Readiness>,
 ) -> bool {
-    const LOOKS: u32 = 20;
-    let after = |pause| {
-        std::thread::sleep(pause);
+    let again = || {
+        std::thread::sleep(checks::INTERVAL);
         ask()
     };
     let is_outdated = |answer: &checks::Readiness| {
         let limit_ms = since.map(|since| since.elapsed().as_millis() as u64);
         limit_ms.is_some_and(|limit_ms| answer.age_ms.is_none_or(|ms| ms > limit_ms))
     };
-    let mut first = ask();
-    // A node repeats its answer for an interval.
-    for _ in 0..LOOKS {
-        if first.as_ref().is_some_and(is_outdated) {
-            first = after(checks::INTERVAL / LOOKS);
-        }
-    }
-    let again = std::iter::repeat_with(|| after(checks::INTERVAL));
-    let mut answers = std::iter::once(first).chain(again).take(3);
+    let first = ask().and_then(|answer| if is_outdated(&answer) { again() } else { Some(answer) });
+    let mut answers = std::iter::once(first).chain(std::iter::repeat_with(again)).take(3);
     answers.all(|answer| answer.is_some_and(|it| it.refused_by.contains(&to)))
 }
 
@@ -163,11 +155,10 @@ mod tests {
 
     #[test]
     fn only_an_answer_from_before_the_restart_is_asked_for_again() {
-        for (age_ms, expected) in [(Some(0), 1), (Some(60_000), 3), (None, 3)] {
+        for (age_ms, expected) in [(Some(0), 1), (Some(60_000), 2), (None, 2)] {
             let asked = std::cell::Cell::new(0);
             let ask = || {
                 asked.set(asked.get() + 1);
-                let age_ms = if asked.get() < 3 { age_ms } else { Some(0) };
                 Some(checks::Readiness { age_ms, ..Default::default() })
             };
             assert!(!keeps_refusing(2, Some(Instant::now()), ask));

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -39,8 +39,6 @@ use crate::model::state::KnownMember;
 
 /// A node is silent for a moment whenever its server starts or stops.
 const SILENT_MS_MIN: u64 = 2000;
-/// How long [`Monitor::hurry`] lasts.
-const HURRY: Duration = Duration::from_millis(500);
 
 /// The latest probe, with the pid of the postmaster that it reached.
 type LatestProbe = Arc<Mutex<Option<(i32, Probe)>>>;
@@ -54,9 +52,6 @@ struct Shared {
     latest: Mutex<Arc<Snapshot>>,
     page: Mutex<PageReader>,
     failovers: AtomicU64,
-    /// The end of the time in which somebody waits for news.
-    hurried_until: Mutex<Instant>,
-    is_hurried: Condvar,
 }
 
 impl Monitor {
@@ -65,8 +60,6 @@ impl Monitor {
             latest: Mutex::default(),
             page: Mutex::new(PageReader::new(&daemon.settings, &daemon.current_pgraft_conf())),
             failovers: AtomicU64::new(0),
-            hurried_until: Mutex::new(Instant::now()),
-            is_hurried: Condvar::new(),
         }))
     }
 
@@ -119,23 +112,8 @@ impl Monitor {
         self.0.failovers.load(Ordering::Relaxed)
     }
 
-    /// Observes the server more often for a moment, because the caller waits for a change.
-    pub fn hurry(&self) {
-        *threads::lock(&self.0.hurried_until) = Instant::now() + HURRY;
-        self.0.is_hurried.notify_all();
-    }
-
-    /// Like [`sleep_until_next`], but a hurry shortens the interval.
-    fn rest(&self, started: Instant, interval: Duration) {
-        sleep_until_next(started, interval.min(INTERVAL_OF_CHANGES));
-        let (until, left) =
-            (threads::lock(&self.0.hurried_until), interval.saturating_sub(started.elapsed()));
-        drop(self.0.is_hurried.wait_timeout_while(until, left, |until| *until <= started));
-    }
-
     /// Waits until there is a snapshot that was taken after `now_ns`, `CLOCK_BOOTTIME`.
     pub fn wait_for_snapshot_after(&self, now_ns: u64) {
-        self.hurry();
         let deadline = Instant::now() + SNAPSHOT_AGE_MAX;
         while self.latest().taken_ns <= now_ns && Instant::now() < deadline {
             sleep(Duration::from_millis(20));
@@ -184,16 +162,16 @@ fn probe_regularly(daemon: &Daemon, monitor: &Monitor, latest: &LatestProbe) {
         hidden_edits::record(&daemon.settings);
         // A server that has just started is probed more often. The pauses grow, because each probe
         // that it rejects adds a line to its log.
-        let has_failed = result.as_ref().map(|(_, probe)| probe.result.is_err());
-        *threads::lock(latest) = result;
-        match has_failed {
-            Some(true) => sleep_until_next(started, backoff.next_pause()),
-            Some(false) => monitor.rest(started, interval),
+        let interval = match &result {
+            Some((_, probe)) if probe.result.is_err() => backoff.next_pause(),
+            Some(_) => interval,
             None => {
                 backoff.reset();
-                sleep_until_next(started, INTERVAL_OF_CHANGES);
+                interval.min(INTERVAL_OF_CHANGES)
             }
-        }
+        };
+        *threads::lock(latest) = result;
+        sleep_until_next(started, interval);
     }
 }
 
@@ -233,7 +211,7 @@ impl Observer {
             let probe = threads::lock(latest).clone();
             self.publish(page, server_status(postmaster.as_ref(), probe), now_ns);
             let interval = self.monitor.latest().interval();
-            self.monitor.rest(started, interval.min(self.daemon.settings.monitor_interval));
+            sleep_until_next(started, interval.min(self.daemon.settings.monitor_interval));
         }
     }
 
