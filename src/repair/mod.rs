@@ -57,6 +57,8 @@ pub enum Cause {
     Unsaved,
     /// The same for commits from after the promotion of the other site.
     AfterPromotion,
+    /// The step would leave a standby site without a server that can start.
+    LastOfSite,
     /// No further attempt of the rewind can succeed.
     Lasting,
     /// A former primary has written WAL after the fork just before it was stopped.

@@ -331,16 +331,22 @@ impl Repair<'_> {
         self.configure().map(|()| loses_nothing)
     }
 
+    /// Whether the last start has ended with an error of the server, and not by a signal.
+    fn has_ended_itself(&mut self) -> Next<bool> {
+        let ending = super::start::Step::Ending.into();
+        Ok(self.request.cannot_start && self.facts.endings.to(ending)?.is_ok_and(|it| it.is_some()))
+    }
+
     /// Saves what only the stopped server has. Returns whether the primary has all its commits.
     fn prepare_rewind(&mut self) -> Next<bool> {
         // This server may have become the primary before it was stopped, or the last of its site.
         // Each server stops before it asks, so two never count on each other.
         self.confirm_primary()?;
         if self.facts.primary.clone()?.site.is_some()
-            && !(self.request.cannot_start || bugs::on(Bug::LastOfSiteRewound))
+            && !(self.has_ended_itself()? || bugs::on(Bug::LastOfSiteRewound))
             && !self.facts.ask(Question::SiteHasOtherServer)??
         {
-            return refuse("no other server of this site runs", "");
+            return Err(Fault::of(Cause::LastOfSite, "no other server of this site runs").into());
         }
         let (own, theirs) = (self.facts.control()??, self.facts.primary_timeline()??);
         self.facts.run(Step::EnableRestore)?;

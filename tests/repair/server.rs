@@ -6,6 +6,7 @@ use pgraft::lsn::Lsn;
 use pgraft::repair::diagnosis::{self, Recovery};
 use pgraft::repair::{self, Control, CopyMethod, Facts, Goal, Known, Method, Next, Primary};
 use pgraft::repair::{Progress, Question, Request, Stage, Step, check_backup, has_diverged};
+use pgraft::server::Failure;
 
 use crate::{Case, check_script, fault, result};
 
@@ -118,6 +119,10 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
             }
             Step::SaveWal => facts.truths.add(truth(true)),
             Step::Stop(_) => facts.texts.add(word.map(Option::unwrap_or_default)),
+            Step::Start(repair::start::Step::Ending) => {
+                let ending = |message| repair::start::Ending { message, kind: Failure::Replay };
+                facts.endings.add(word.map(|is| is.map(ending)));
+            }
             Step::Ask(_) => facts.truths.add(truth(false)),
             _ => facts.outcomes.add(word.map(drop)),
         }

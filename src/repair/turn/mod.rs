@@ -364,6 +364,8 @@ impl Turn {
             Err(fault) if fault.cause == Cause::Unsaved => memory.unsaved = Some(fault.clone()),
             // The commands by which a user decides need a running server.
             Err(fault) if fault.cause == Cause::AfterPromotion => memory.damage = None,
+            // The next start may succeed.
+            Err(fault) if fault.cause == Cause::LastOfSite => memory.damage = None,
             Err(_) => {}
         }
         self.facts.run(Step::Attempted(outcome.clone().map(drop)))?;
