@@ -34,7 +34,8 @@ pub(in crate::pg) fn is_running() -> bool {
     known().has(facts::timeline())
 }
 
-/// Called before a WAL sender answers. A WAL receiver asks for the timeline before each stream.
+/// Raises an error if this WAL sender would give the WAL of a drill to the other site. It runs
+/// before each row, because a WAL receiver sends `IDENTIFY_SYSTEM` before each stream.
 #[pgrx::pg_guard]
 pub(in crate::pg) extern "C-unwind" fn refuse_other_site() {
     // SAFETY: a variable of this process, which is never null.

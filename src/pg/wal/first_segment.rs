@@ -14,13 +14,13 @@ use crate::pg::facts;
 use crate::sys;
 
 const PAGE_BYTES: usize = pgrx::pg_sys::XLOG_BLCKSZ as usize;
-/// A WAL receiver needs the segment some milliseconds after it has fetched the history.
+/// The interval of the checks. A WAL receiver needs the segment soon after the history file.
 const CHECK_NS: u64 = 1_000_000;
-/// A promotion that takes longer gains little.
+/// The checks end after this time. Beside a longer promotion, the saved time does not matter.
 const AWAITED_NS_MAX: u64 = 2_000_000_000;
 
-/// Creates the segment before the WAL receiver does. That would write all zeros to disk, while the
-/// first commits of the new primary wait for it.
+/// Allocates the segment before the WAL receiver creates it. The receiver would fill it with zeros
+/// while the first commits of the new primary wait.
 #[derive(Default)]
 pub(in crate::pg) struct Awaited {
     timeline: u32,

@@ -7,10 +7,11 @@ use crate::cluster::{Site, SiteRole};
 use crate::lsn::Lsn;
 use crate::repair::{caught, refuse};
 
-/// The last timeline that a forced promotion skips. The other site may still run, and two timelines
-/// of one number that begin at the same LSN could not be told apart. So it keeps twenty numbers for
-/// its failovers and for a drill that was interrupted. Its own forced promotions have another
-/// remainder, however many there were. The name of the other site is empty after a detach.
+/// The last timeline that a forced promotion skips. Two timelines of one number that begin at the
+/// same LSN could not be told apart, and the other site may still run. So at least twenty numbers
+/// are left for its failovers and for an interrupted drill. The result has a remainder modulo 30
+/// that differs between the sites, so their forced promotions differ, too. The name of the other
+/// site is empty after a detach.
 fn last_skipped(used: u32, own: &str, other: &str) -> u32 {
     let remainder = match other {
         "" => own.bytes().map(u32::from).sum::<u32>() % 10,
