@@ -172,11 +172,19 @@ pub enum Action {
 
 /// The one action that leads towards what the Raft log has decided.
 pub fn decide(now: &Situation, orders: &Orders) -> Action {
+    match decide_for_member(now, orders) {
+        // A server that joins can get stuck like any other.
+        cure @ (Action::Restart(_) | Action::EndShutdown | Action::EndPassphraseCommand) => cure,
+        _ if now.is_joining => Action::Join,
+        action => action,
+    }
+}
+
+fn decide_for_member(now: &Situation, orders: &Orders) -> Action {
     let watch = |reason: &str| Action::Watch(reason.to_owned());
     let may_restart = orders.auto_start && !orders.paused;
     let is_overdue = !orders.hung_timeout.is_zero() && now.in_state >= orders.hung_timeout;
     match now.server {
-        _ if now.is_joining => Action::Join,
         _ if now.stage != Stage::None => match orders.auto_rejoin {
             true => Action::Rejoin("an earlier repair is incomplete".to_owned()),
             false => watch("an earlier repair is incomplete, but auto_rejoin_enabled is off"),

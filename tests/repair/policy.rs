@@ -146,6 +146,8 @@ fn a_server_that_hangs_is_restarted_unless_it_serves_its_sessions() {
     check(&[
         ("hung=29", "Watch"),
         ("hung=30", "Restart"),
+        ("hung=29 joining no_page", "Join"),
+        ("hung=30 joining no_page", "Restart"),
         ("hung=9999 hung_timeout=0", "Watch"),
         ("hung=30 paused", "Watch"),
         ("hung=30 ready", "Watch"),
