@@ -8,6 +8,7 @@ mod policy;
 mod recovery;
 mod server;
 mod sites;
+mod turn;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -17,6 +17,8 @@ pub struct Memory {
     pub(super) retry_ns: u64,
     pub(super) next_search_ns: u64,
     pub(super) next_pause_check_ns: u64,
+    /// The server has run since ramd has started. Otherwise a pause of any age may be unknown.
+    pub(super) has_seen_server: bool,
     /// When the server was last restarted because new sessions failed on it.
     pub(super) restored_logins_ns: Option<u64>,
     /// The cause of the error that users see.
@@ -85,6 +87,7 @@ impl Memory {
             retry_ns: retry.as_nanos() as u64,
             next_search_ns: 0,
             next_pause_check_ns: 0,
+            has_seen_server: false,
             restored_logins_ns: None,
             trouble: None,
             damage: None,
@@ -113,6 +116,7 @@ impl Turn {
     pub(super) fn remember(&mut self, seen: &Observation) -> Next<Orders> {
         let Observation { situation, health, .. } = seen;
         let (memory, mut orders) = (&mut self.memory, seen.orders);
+        memory.has_seen_server |= situation.server == ServerState::Running;
         if health.is_working {
             (memory.damage, memory.last_method) = (None, None);
         }

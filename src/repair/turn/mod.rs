@@ -192,7 +192,7 @@ impl Turn {
     fn has_missed_pause(&mut self) -> Next<bool> {
         Ok(self.memory.starts.allows(self.now_ns)
             && !bugs::on(Bug::PauseMissed)
-            && self.facts.holds(Step::IsPaused { is_urgent: true })?
+            && self.facts.holds(Step::IsPaused { is_urgent: self.memory.has_seen_server })?
             && self.facts.attempt(Step::Note(Note::Paused(true)))?.is_ok())
     }
 
