@@ -52,19 +52,24 @@ pub const ROUTES: [(&str, &str); 24] = [
 /// An earlier ramd refuses a field that it does not know, so `pgraftctl` must leave out a new one
 /// unless the user sets it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
-    /// Valid only while `leader` is the primary. Without a time, it takes place now.
     Switchover {
+        /// The request is refused if this node is not the primary.
         leader: Option<NodeName>,
+        /// The next primary. Default is the standby with the highest priority among those that are
+        /// at most 16 MB behind the most advanced one.
         candidate: Option<NodeName>,
+        /// When it shall take place, in milliseconds since 1970. Default is now. This ramd must run
+        /// then.
         at_unix_ms: Option<Whole>,
     },
     Failover {
         candidate: Option<NodeName>,
     },
-    /// Without a duration, it lasts until a user resumes automatic failover.
     Pause {
+        /// Default is until a user resumes automatic failover.
         duration_ms: Option<Whole>,
     },
     Resume {},
@@ -72,9 +77,9 @@ pub enum Change {
     Cancel {},
     /// Takes note of the commits that changes of the primary may have lost.
     Acknowledge {},
-    /// `address` is the `host:port` for Raft.
     AddNode {
         id: Whole,
+        /// The `host:port` for Raft.
         address: String,
     },
     RemoveNode {
@@ -85,11 +90,16 @@ pub enum Change {
     },
     /// The part of one survivor in a recovery. The founder gets the request last.
     Recover {
+        /// The lost members.
         give_up: Vec<Whole>,
+        /// The node whose state is kept.
         founder: Whole,
         primary: Whole,
+        /// The highest timeline that a survivor knows of.
         last_timeline: Whole,
+        /// The generation of the other site, if that was promoted later than this one.
         other_generation: Option<Whole>,
+        /// The primary first replays the latest timeline of the WAL archive.
         #[serde(default)]
         from_archive: bool,
     },
@@ -105,18 +115,22 @@ pub enum Change {
         settings: SettingChanges,
     },
     PromoteSite {
+        /// Also if the other site does not answer.
         #[serde(default)]
         force: bool,
     },
     DemoteSite {
+        /// The `host:port` of one of the PostgreSQL servers of the other site.
         follow: Option<String>,
         #[serde(default)]
         archive_only: bool,
+        /// Also if the other site does not answer, or if this undoes writes.
         #[serde(default)]
         force: bool,
     },
     DetachSite {},
     DrillSite {
+        /// End the drill.
         #[serde(default)]
         end: bool,
     },
@@ -124,6 +138,7 @@ pub enum Change {
     RestartAll {
         /// Identifies it. The same request begins it only once.
         id: Whole,
+        /// The servers in their order.
         tasks: Vec<NamedTask>,
         /// Its switchover may destroy slots and the rows of unlogged tables.
         #[serde(default)]
@@ -134,17 +149,19 @@ pub enum Change {
     Upgrade {
         /// Identifies it. The same request begins it only once.
         id: Whole,
+        /// The new major version.
         to: Whole,
+        /// Its programs on all nodes.
         bin_directory: Option<String>,
-        /// It goes on after the checks.
+        /// The servers stop as soon as the checks have passed.
         #[serde(default)]
         confirm: bool,
     },
     ConfirmUpgrade {
         id: Whole,
     },
-    /// With an id, it is refused if that would lose commits.
     AbortUpgrade {
+        /// Only this upgrade, and only if that loses no commits.
         id: Option<Whole>,
     },
     FinishUpgrade {},
@@ -262,8 +279,14 @@ impl Change {
 
 /// One server in a rolling restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NamedTask {
     pub node: NodeName,
+    /// `plain` is for a single server, and for the leader of a standby site.
+    #[cfg_attr(test, schemars(with = "String"))]
+    #[cfg_attr(test, schemars(extend("enum" = [
+        Kind::Standby, Kind::Plain, Kind::InPlace, Kind::Switchover
+    ])))]
     pub kind: Kind,
 }
 
