@@ -129,6 +129,12 @@ pub fn return_freed_memory() {
     }
 }
 
+/// Returns the free pages between the blocks that are in use to the system.
+pub fn trim_memory() {
+    // SAFETY: a plain call.
+    unsafe { libc::malloc_trim(0) };
+}
+
 /// The effective user id of this process.
 pub fn effective_uid() -> u32 {
     // SAFETY: the call cannot fail and touches no memory.

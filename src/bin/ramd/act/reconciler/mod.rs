@@ -145,6 +145,7 @@ impl Reconciler {
         drop(executor);
         if actions.end() {
             trends.acted();
+            pgraft::sys::trim_memory();
         }
         let outcome = turned.and_then(|turned| {
             *memory = turned.memory;
