@@ -33,7 +33,7 @@ pub mod upgrade;
 use std::collections::VecDeque;
 
 pub use facts::{Control, Facts, Primary, Progress, Stage, has_diverged, trusts_leader};
-pub use rejoin::{Goal, Outcome, Request, check_backup, next};
+pub use rejoin::{Goal, Outcome, Request, UNKNOWN_END, check_backup, next};
 pub use step::{CopyMethod, Method, Question, Search, Shutdown, Step};
 
 /// Why a step has failed, a fact is unknown, or a change is refused.

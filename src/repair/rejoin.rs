@@ -25,6 +25,9 @@ pub enum Goal {
     Reinit,
 }
 
+/// [`Request::site_end`] if the log does not have it.
+pub const UNKNOWN_END: Switch = Switch { timeline: u32::MAX, ends: u64::MAX };
+
 /// The goal of an attempt, its settings, and what earlier attempts of this ramd have shown.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
@@ -448,6 +451,13 @@ impl Repair<'_> {
 
     fn copy(&mut self) -> Next<bool> {
         let (is_whole, mut loses_nothing) = (self.progress.stage == Stage::None, false);
+        if is_whole && self.source_may_lack_wal_of_site() {
+            return refuse(
+                "this server may have commits of its site that the leader of the site lacks",
+                "It can be copied when the other site answers. `pgraftctl site demote --force` \
+                 gives them up.",
+            );
+        }
         self.facts.run(Step::Ask(Question::CanReplace))?;
         if is_whole {
             // If these files remained, they would look like those of an interrupted rewind.
@@ -472,6 +482,13 @@ impl Repair<'_> {
         self.facts.run(Step::Swap)?;
         self.progress.copy_requested = false;
         Ok(loses_nothing)
+    }
+
+    /// Whether the source leads this standby site, and is still on a timeline that the site wrote.
+    fn source_may_lack_wal_of_site(&self) -> bool {
+        let end = self.request.site_end.filter(|end| *end != UNKNOWN_END);
+        let source = self.facts.primary.as_ref().ok().filter(|it| it.is_standby);
+        source.zip(end).is_some_and(|(source, end)| source.timeline <= end.timeline)
     }
 
     /// Makes a copy by the first method that succeeds.

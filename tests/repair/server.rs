@@ -84,6 +84,9 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
         None => Ok(primary()),
         Some("promoting") => Ok(Primary { checkpoint_timeline: 1, ..primary() }),
         Some("site_leader") => Ok(Primary { is_standby: true, ..primary() }),
+        Some("stuck_leader") => {
+            Ok(Primary { is_standby: true, timeline: 1, checkpoint_timeline: 1, ..primary() })
+        }
         Some("other_site") => Ok(Primary { site: Some("east".to_owned()), ..primary() }),
         Some(_) => Err(fault("there is no primary")),
     };

@@ -1,11 +1,10 @@
 //! What the steps of the loop and of a start do to a machine.
 
-use pgraft::cluster::Switch;
 use pgraft::lsn::Lsn;
 use pgraft::repair::diagnosis::Recovery;
 use pgraft::repair::start::{self, Check, Histories, Mode, Setup};
 use pgraft::repair::turn::{Awaited, Note, Step};
-use pgraft::repair::{Cause, CopyMethod, Facts, Fault, Goal, Known, Request, Stage};
+use pgraft::repair::{Cause, CopyMethod, Facts, Fault, Goal, Known, Request, Stage, UNKNOWN_END};
 
 use super::server::Ailment;
 use super::{World, fails, machine_at, require};
@@ -119,13 +118,16 @@ impl World {
     fn request(&self, at: usize, goal: Goal) -> Request {
         let (machine, methods) = (&self.machines[at], vec![CopyMethod::Basebackup]);
         let usual = Request { goal, may_copy: true, methods, ..Request::default() };
-        if goal == Goal::Reinit || machine.is_joining {
+        if machine.is_joining {
             return usual;
         }
-        let unknown = Switch { timeline: u32::MAX, ends: u64::MAX };
+        let site_end = Some(machine.log.site.end.unwrap_or(UNKNOWN_END));
+        if goal == Goal::Reinit {
+            return Request { site_end, ..usual };
+        }
         Request {
             is_last_of_site: machine.takes_clients() && self.is_last_of_site(at),
-            site_end: Some(machine.log.site.end.unwrap_or(unknown)),
+            site_end,
             is_given_up: machine.log.site.follows(),
             ..usual
         }

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::Switch;
 use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::turn::{Awaited, Note, Step};
-use pgraft::repair::{self, Facts, Goal, Known, Request, Search};
+use pgraft::repair::{self, Facts, Goal, Known, Request, Search, UNKNOWN_END};
 use pgraft::server::ledger::Ledger;
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
@@ -222,21 +221,23 @@ impl<'a> Executor<'a> {
     fn request(&self, goal: Goal) -> Request {
         let Executor { daemon, server, .. } = *self;
         let (state, usual) = (daemon.state.get(), rejoin::request(&daemon.settings, goal));
-        if goal == Goal::Reinit || state.joining.is_some() {
+        if state.joining.is_some() {
             return usual;
         }
         let (page, stand_in) =
             (self.snapshot.page.as_ref().ok(), Page::of_stand_in(daemon.stand_in_page));
         let end = page.or(stand_in.as_ref()).and_then(|page| page.site.end);
+        let site_end = server.has_data().then(|| end.unwrap_or(UNKNOWN_END));
+        if goal == Goal::Reinit {
+            return Request { site_end, ..usual };
+        }
         let is_needed =
             |page: &Page| page.is_needed_for_majority(&daemon.settings, self.snapshot.is_auto);
         Request {
             is_beyond_rewind: server.has_data() && has_lost_directory(server.data()),
             is_needed_for_majority: page.is_some_and(is_needed),
             is_last_of_site: page.is_some_and(Page::is_last_of_site),
-            site_end: server
-                .has_data()
-                .then(|| end.unwrap_or(Switch { timeline: u32::MAX, ends: u64::MAX })),
+            site_end,
             // A standby site has other WAL only after a drill, a forced promotion, or a restore.
             is_given_up: state.site.follows,
             ..usual
