@@ -102,6 +102,10 @@ fn a_standby_keeps_later_commits_in_a_crash_although_the_archive_has_the_next_ti
             east.kill(standby);
             std::fs::rename(&hidden, &archive).unwrap();
             east.start(standby)?;
+            east.has("1 3")?;
+            let (code, said) =
+                east.first().pgraftctl(&["reinit", &standby.to_string(), "--yes"])?;
+            assert!(code != 0 && said.contains(UNDECIDED), "{said}");
             east.has("1 3")
         },
     );
