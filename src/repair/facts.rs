@@ -199,6 +199,8 @@ pub struct Primary {
     pub site: Option<String>,
     /// Whether it leads a standby site.
     pub is_standby: bool,
+    /// It does, and the other site has not confirmed its timeline.
+    pub is_unconfirmed: bool,
 }
 
 impl fmt::Display for Primary {
@@ -331,6 +333,7 @@ mod tests {
             system_identifier: 7,
             site: None,
             is_standby: true,
+            is_unconfirmed: false,
         };
         let is_usable = |now: Primary| before.why_unusable(&now).is_none();
         assert!(is_usable(Primary { timeline: 2, ..before.clone() }));

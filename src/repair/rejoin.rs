@@ -484,10 +484,10 @@ impl Repair<'_> {
         Ok(loses_nothing)
     }
 
-    /// Whether the source leads this standby site, and is still on a timeline that the site wrote.
+    /// Whether the source leads this standby site, and may still be on a timeline of the site.
     fn source_may_lack_wal_of_site(&self) -> bool {
         let end = self.request.site_end.filter(|end| *end != UNKNOWN_END);
-        let source = self.facts.primary.as_ref().ok().filter(|it| it.is_standby);
+        let source = self.facts.primary.as_ref().ok().filter(|it| it.is_unconfirmed);
         source.zip(end).is_some_and(|(source, end)| source.timeline <= end.timeline)
     }
 

@@ -20,6 +20,7 @@ pub fn primary() -> Primary {
         system_identifier: 7,
         site: None,
         is_standby: false,
+        is_unconfirmed: false,
     }
 }
 
@@ -85,7 +86,7 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
         Some("promoting") => Ok(Primary { checkpoint_timeline: 1, ..primary() }),
         Some("site_leader") => Ok(Primary { is_standby: true, ..primary() }),
         Some("stuck_leader") => {
-            Ok(Primary { is_standby: true, timeline: 1, checkpoint_timeline: 1, ..primary() })
+            Ok(Primary { is_standby: true, is_unconfirmed: true, timeline: 1, ..primary() })
         }
         Some("other_site") => Ok(Primary { site: Some("east".to_owned()), ..primary() }),
         Some(_) => Err(fault("there is no primary")),

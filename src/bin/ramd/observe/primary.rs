@@ -72,6 +72,9 @@ impl PrimarySearch {
             }
         }
         let other = of_other_site(daemon);
+        let theirs = other.as_ref().filter(|_| leader.is_some());
+        let theirs = theirs.and_then(|other| timeline(daemon, other).ok());
+        let leader = leader.map(|it| Primary { is_unconfirmed: theirs.is_none(), ..it });
         let is_trusted = |leader: &Primary| {
             let server = Server::new(daemon);
             let own = control_data::read(&server).map_or(0, |it| it.position().timeline);
@@ -82,7 +85,6 @@ impl PrimarySearch {
             let startup = Startup::read(&server, page, leader.segment_bytes);
             let own = own.max(info.map_or(0, |it| it.timeline));
             let own = own.max(startup.map_or(0, |it| it.timeline));
-            let theirs = other.as_ref().and_then(|other| timeline(daemon, other).ok());
             timeline(daemon, leader).is_ok_and(|it| trusts_leader(own, &it, theirs.as_ref()))
         };
         leader.filter(is_trusted).or(other).ok_or(Error::NoPrimary(others))
@@ -160,6 +162,7 @@ fn parse(
         address,
         site: None,
         is_standby,
+        is_unconfirmed: false,
         timeline: number(6),
         checkpoint_timeline: number(7),
         segment_bytes: text(8).parse().unwrap_or(0),

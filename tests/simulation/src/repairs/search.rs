@@ -22,6 +22,7 @@ impl World {
         let theirs = other.as_ref().ok().map(timeline);
         named
             .filter(|it| !it.is_standby || trusts_leader(own, &timeline(it), theirs.as_ref()))
+            .map(|it| Primary { is_unconfirmed: it.is_standby && theirs.is_none(), ..it })
             .map_or(other, Ok)
     }
 
@@ -41,6 +42,7 @@ impl World {
             system_identifier: 0,
             site: (own.site != other.site).then(|| NAMES[other.site].to_owned()),
             is_standby: other.data.is_standby,
+            is_unconfirmed: false,
         })
     }
 
