@@ -70,6 +70,7 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     if case.has("second_forked") {
         (west.timeline, west.history) = (12, vec![end]);
     }
+    west.is_standby &= !case.has("not_demoted");
     west.shares_subscriptions = case.has("subscribes");
     west.roles.priority = u32::from(!case.has("no_candidate"));
     second.roles.delay_ms = u32::from(case.has("second_delayed"));

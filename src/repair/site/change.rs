@@ -224,6 +224,9 @@ impl Sites {
                 (best, outcome)
             }
         };
+        if !best.is_standby {
+            return refuse(format!("node {} is not a standby yet", best.node), REPEAT);
+        }
         self.check_drill_is_undone(&best)?;
         let promoted = Site { generation: generation + 1, ..claim.with_role(SiteRole::Primary) };
         let primary = Some((best.node, timeline + 1));
