@@ -199,7 +199,7 @@ pub struct Primary {
     pub site: Option<String>,
     /// Whether it leads a standby site.
     pub is_standby: bool,
-    /// It does, and the other site has not confirmed its timeline.
+    /// Whether it leads a standby site, and the other site has not confirmed its timeline.
     pub is_unconfirmed: bool,
 }
 

@@ -17,7 +17,7 @@ pub struct Memory {
     pub(super) retry_ns: u64,
     pub(super) next_search_ns: u64,
     pub(super) next_pause_check_ns: u64,
-    /// The server has run since ramd has started. Otherwise a pause of any age may be unknown.
+    /// This ramd has seen its server run. Until then, it may have missed an old pause.
     pub(super) has_seen_server: bool,
     /// When the server was last restarted because new sessions failed on it.
     pub(super) restored_logins_ns: Option<u64>,

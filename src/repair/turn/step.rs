@@ -22,7 +22,7 @@ pub enum Step {
     /// Whether the other members, or else the stand-in of this one, say that automatic failover is
     /// paused, in `truths`. It fails if none knows.
     IsPaused {
-        /// A start waits for the answer, and the state file is recent.
+        /// Use a short time limit, because a start waits and a missed pause is unlikely.
         is_urgent: bool,
     },
     /// The settings for a repair with this goal and reason, and its progress, in `requests`.
